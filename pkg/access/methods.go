@@ -54,10 +54,12 @@ var Methods = map[string]Method{
 	treeService + "Follow":   {Agents: Members},
 	treeService + "Propose":  {Agents: Members},
 	treeService + "Vouch":    {Agents: Members},
+	treeService + "Remind":   {Agents: Members | Below},
 	treeService + "Identify": {Agents: Members | Below},
 
 	treeService + "GetRecords":    {Agents: Members | Below},
 	treeService + "GetTombstones": {Agents: Below},
+	treeService + "ReportDown":    {Agents: Members | Below},
 
 	transferService + "Fetch":       {Agents: Members | Below | Above},
 	transferService + "FindMissing": {Agents: Members | Below | Above},

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // Who may do what is decided at headquarters. Heartbeats carry the table down, and every group stores it.
@@ -46,10 +48,16 @@ func (l *leadership) checkAccessLevel(c *catalogv1.Change) error {
 // changedAccess returns the access table for a heartbeat; nil if it is as last sent.
 func (s *childSender) changedAccess() *catalogv1.Access {
 	n := s.l.n
-	now := n.Catalog().Access()
-	if now == nil && n.cfg.headquarters() {
-		// It replaces the table of an earlier headquarters.
-		now = &catalogv1.Access{Epoch: n.Catalog().Position().GetEpoch()}
+	snap := n.Catalog()
+	if s.l.restores.Load() > 0 {
+		return nil // the saved table comes last
+	}
+	now := snap.Access()
+	if epoch := snap.Position().GetEpoch(); n.cfg.headquarters() && now.GetEpoch() != epoch {
+		// Even an empty table replaces that of an earlier headquarters. One that a restore has left unchanged still
+		// names the epoch before it, which is no ancestor.
+		now = proto.CloneOf(cmp.Or(now, &catalogv1.Access{}))
+		now.Epoch = epoch
 	}
 	if len(now.GetPeople()) > 0 { // only headquarters uses them, and they are not signed
 		now = proto.CloneOf(now)
@@ -75,9 +83,18 @@ func (s *childSender) checkGrants() error {
 
 // noteAccess stores the table that the parent reported, if it is newer. A group that has a member of an older
 // version stores it as soon as that member is upgraded.
-func (a *attachClient) noteAccess(ctx context.Context, told *catalogv1.Access) error {
+func (a *attachClient) noteAccess(ctx context.Context, w *treev1.Welcome, told *catalogv1.Access) error {
 	n := a.l.n
 	snap := n.Catalog()
+	a.mu.Lock()
+	a.offered.access = told
+	outdated := told.GetEpoch() == w.GetPosition().GetEpoch() && told.GetVersion() < a.offered.accessVersion
+	a.mu.Unlock()
+	// A new headquarters knows no revocations until it is restored, and has been reminded of the later ones.
+	otherEpoch := snap.Access() != nil && told.GetEpoch() != snap.Access().GetEpoch()
+	if otherEpoch && (w.GetForeignEpoch() || w.GetPosition().GetEpoch() == "" || outdated) {
+		return nil
+	}
 	if told == nil || snap.Level() < catalog.AccessLevel ||
 		!catalog.NewerAccess(told, snap.Access()) && !n.trust.provesAccess(told, snap.Access()) {
 		return nil
@@ -85,6 +102,11 @@ func (a *attachClient) noteAccess(ctx context.Context, told *catalogv1.Access) e
 	if err := n.trust.acceptAccess(told); err != nil {
 		n.trust.refuseAccess(n.log, err)
 		return nil
+	}
+	if otherEpoch {
+		for _, lost := range lostAccess(snap.Access(), told) {
+			n.log.Warn("the new catalog of headquarters lacks a decision; repeat it there", "reason", lost)
+		}
 	}
 	results, err := a.l.propose(ctx, actor, []*catalogv1.Change{
 		{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: told}}}})

@@ -227,7 +227,6 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	wg.Go(func() { a.keepTunnel(h, addr, hello.GetStream()) })
 	wg.Go(func() { a.watchAccepted(h, hello.GetAccepted()) })
 	wg.Go(func() { a.acceptIfEmpty(h.ctx, welcome) })
-	wg.Go(func() { a.keepSigned(h, conn) })
 	wg.Go(func() {
 		if err := a.sendUpdates(h.ctx, stream); !errors.Is(err, io.EOF) { // Recv returns the reason
 			h.cancel(err)
@@ -237,6 +236,12 @@ func (a *attachClient) session(ctx context.Context, addr string,
 		wg.Go(func() { a.watchForParent(h) })
 	} else {
 		wg.Go(func() { a.watchForNextRoot(h, routes, welcome.GetSite()) })
+	}
+	if err := a.remind(h, conn, welcome); err != nil {
+		return true, "", why(err)
+	}
+	if !welcome.GetForeignEpoch() { // the records of another history replace none of this one
+		wg.Go(func() { a.keepSigned(h, conn) })
 	}
 	return true, "", why(a.receive(h, stream, welcome, routes, hello))
 }
@@ -314,6 +319,7 @@ func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
 	a.set(func() {
 		a.group, a.state, a.reason, a.foreignEpoch = w.GetGroup(), "", "", ""
 		a.detached, a.attached, a.cutOff, a.unpublished = time.Time{}, time.Now(), nil, nil
+		a.offered = offeredCatalog{ancestors: w.GetAncestors()}
 		switch {
 		case w.GetForeignEpoch():
 			a.foreignEpoch = w.GetPosition().GetEpoch()

@@ -74,7 +74,7 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			if told := k.Heartbeat.GetAccess(); told != nil {
 				access = told
 			}
-			if err := a.noteAccess(h.ctx, access); err != nil {
+			if err := a.noteAccess(h.ctx, w, access); err != nil {
 				return err
 			}
 		case *treev1.AttachResponse_Parents:

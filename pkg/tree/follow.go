@@ -23,7 +23,7 @@ func (n *Node) follow(ctx context.Context, r *raft.Raft) {
 	defer stop()
 	pauses := n.backoff(2 * n.cfg.Timeouts.Stream)
 	for ctx.Err() == nil {
-		site, raftAddr := leader(r)
+		site, raftAddr := n.leader(r)
 		if site == "" || site == n.cfg.Site {
 			if term, isRoot := n.RootContext(ctx); isRoot {
 				<-term.Done()
@@ -129,7 +129,7 @@ func (n *Node) watchLeader(h *liveStream, r *raft.Raft, site string) {
 	changed, stop := n.rosterChanged.Watch()
 	defer stop()
 	for {
-		if now, _ := leader(r); now != site {
+		if now, _ := n.leader(r); now != site {
 			h.cancel(fmt.Errorf("%w: the root changed", errReplaced))
 			return
 		}

@@ -27,9 +27,12 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 	electionTimeout := 4 * (n.cfg.Timeouts.Heartbeat + n.cfg.Timeouts.Election)
 	led := time.Now() // when there was a root last, or may have been
 	for {
-		if site, _ := leader(r); site != "" && !n.isNotInConfiguration(r) && !n.Removed() {
+		if site, _ := n.leader(r); site != "" && !n.isNotInConfiguration(r) && !n.Removed() {
 			n.setWaiting("")
 			n.checkOtherGroup(ctx)
+			if err := n.storeServers(); err != nil {
+				n.log.Debug("the list of members was not stored", "error", err)
+			}
 			pauses.reset()
 			led = time.Now()
 			if !pause(ctx, 4*n.cfg.Timeouts.Heartbeat) {
@@ -40,7 +43,10 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 		if n.isOnlyVoter(r) {
 			n.campaign(ctx)
 		}
-		if r.LastIndex() > 0 && time.Since(led) < electionTimeout && !n.Removed() && n.FormerName() == "" {
+		if n.isStalled() {
+			n.setWaiting("the disk of the agent fails")
+			led = time.Now()
+		} else if r.LastIndex() > 0 && time.Since(led) < electionTimeout && !n.Removed() && n.FormerName() == "" {
 			n.setWaiting(electingReason)
 		} else if err := n.foundOrJoin(ctx, r); err != nil && ctx.Err() == nil {
 			n.removedByPeer.Store(errors.Is(err, ErrRemoved))
@@ -111,6 +117,10 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 		for _, id := range answers {
 			occupied = occupied || !id.GetEmpty()
 		}
+		if !occupied && len(n.formerVoters()) > 0 {
+			return errors.Join(errors.New("this member has lost its raft log, and no member that answers has one: start "+
+				"the others, or create the group again"), err)
+		}
 		if !occupied {
 			if err != nil {
 				return fmt.Errorf("a group is founded when all its founding members answer: %w", err)
@@ -177,6 +187,7 @@ func (n *Node) noteMembers(answers map[string]*treev1.IdentifyResponse) {
 // others as in the configuration or else in the catalog.
 func (n *Node) addresses() map[string]string {
 	out := map[string]string{}
+	maps.Copy(out, n.formerVoters())
 	for _, m := range n.Catalog().Members() {
 		if m.RaftAddress != "" {
 			out[m.Site] = m.RaftAddress

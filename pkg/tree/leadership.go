@@ -15,6 +15,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
 )
@@ -45,6 +46,10 @@ type leadership struct {
 	roster        atomic.Pointer[treev1.Roster]
 	// heartbeats counts those that were sent to children.
 	heartbeats atomic.Uint64
+	// restores counts the running calls of RestoreRecords.
+	restores atomic.Int32
+	// reminded is held while the revocations of a child are taken over.
+	reminded wait.Lock
 	// wake triggers reconcile.
 	wake notify.Notifier
 	// joined triggers membership.
@@ -80,18 +85,23 @@ func (n *Node) leadWhenElected(ctx context.Context, r *raft.Raft) {
 		}
 	}
 	defer end()
-	for {
+	changed, stop := n.rosterChanged.Watch()
+	defer stop()
+	for leads := false; ; {
 		select {
 		case <-ctx.Done():
 			return
-		case leads := <-r.LeaderCh():
+		case <-changed:
+		case leads = <-r.LeaderCh():
 			// A lost election followed by a won one may arrive as a single "leads". It is a new term all the
 			// same.
 			end()
-			if leads {
-				l = n.newLeadership(ctx, r)
-				go l.run()
-			}
+		}
+		if n.isStalled() {
+			end()
+		} else if leads && l == nil {
+			l = n.newLeadership(ctx, r)
+			go l.run()
 		}
 	}
 }
@@ -131,6 +141,7 @@ func (l *leadership) run() {
 		n.log.Warn("the clock here is behind the times in the catalog", "reason",
 			fmt.Sprintf("by %s: it is wrong, or that of an earlier leader was", ahead.Round(time.Second)))
 	}
+	_ = n.storeServers() // before the log has anything of value; joinGroup tries again
 	n.metrics.root.Set(1)
 	n.leadership.Store(l)
 	n.removedByPeer.Store(false)

@@ -81,6 +81,8 @@ type Node struct {
 	leadership       atomic.Pointer[leadership]  // while this member is the root
 	lastRoster       atomic.Pointer[treev1.Roster]
 	identifiedRoot   atomic.Pointer[identifiedRoot]
+	stored           atomic.Pointer[storedServers]
+	storing          sync.Mutex // held while stored is written
 	// checksums of this member's state, as last requested; nil if none were since New.
 	checksums atomic.Pointer[treev1.Checksums]
 	// reportedMembers are sites that other members call members of the group. Until this member has the
@@ -128,6 +130,7 @@ func New(cfg Config) (*Node, error) {
 		stopped: make(chan struct{}), waiting: "starting", level: catalog.FeatureLevel,
 	}
 	n.own.Env = cfg.Env
+	n.stored.Store(new(readServers(cfg.DataDir)))
 	n.self = n.own.Join(cfg.Group, cfg.Site)
 	n.siteGroups.n = n
 	if n.trust, err = newTrustState(&n.cfg, n.log); err != nil {

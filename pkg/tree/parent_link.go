@@ -42,6 +42,8 @@ type attachClient struct {
 	reason       string
 	foreignEpoch string // the foreign epoch that the parent has; "" if it has none
 	cloned       string // what the parent said last about clones of this group's root
+	// offered is what is known about the catalog of the parent.
+	offered offeredCatalog
 	// detached is since when the group has had no parent; zero while it has one.
 	detached time.Time
 	// attached is when the group last attached to a parent.

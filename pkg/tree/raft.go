@@ -42,6 +42,9 @@ func (n *Node) openStores() (*raftStores, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("making %s: %w", dir, err)
 	}
+	if err := n.storeServers(); err != nil { // before a new log exists beside the ID of the old one
+		return nil, err
+	}
 	path := filepath.Join(dir, "raft.db")
 	bolt, err := raftio.OpenFile(raftboltdb.Options{
 		Path: path, NoSync: n.cfg.Env.NoSync,
@@ -92,16 +95,20 @@ func (n *Node) resetHalfBootstrap(s *raftStores) error {
 // canYieldLeadership reports whether another member can take over when this root can't write its raft log.
 func (n *Node) canYieldLeadership() bool {
 	r := n.raft.Load()
-	if r == nil || r.State() != raft.Leader {
-		return false
-	}
-	voters := 0
+	return r != nil && r.State() == raft.Leader && n.countVoters() > 1
+}
+
+// isStalled reports whether this member's disk does not answer, and the others are a majority. Raft waits for the disk,
+// but its heartbeats continue. So the member then acts as if it were cut off: it neither leads nor follows.
+func (n *Node) isStalled() bool { return n.DiskTrouble() == raftio.ErrStalled && n.countVoters() > 2 }
+
+func (n *Node) countVoters() (voters int) {
 	for _, s := range n.Servers() {
 		if s.Voter {
 			voters++
 		}
 	}
-	return voters > 1
+	return voters
 }
 
 func (n *Node) diskChanged() {
@@ -140,7 +147,7 @@ func (n *Node) startRaft(s *raftStores, layer raft.StreamLayer) (*raft.Raft, err
 	trans := raftio.NewTransport(raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: layer, MaxPool: raftPool, Timeout: n.cfg.Timeouts.Call, Logger: logger,
 		MsgpackUseNewTimeFormat: true, MaxRPCsInFlight: inFlight,
-	}))
+	}), n.isStalled)
 	n.campaign = trans.Campaign
 	r, err := raft.NewRaft(conf, n.fsm, cache, s.disk, raftio.IndexedSnapshots{SnapshotStore: s.snaps}, trans)
 	if err != nil {

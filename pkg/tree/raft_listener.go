@@ -16,6 +16,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/transport/halfopen"
+	"github.com/fanout-io/fanout/pkg/tree/internal/raftio"
 )
 
 const maxHandshakes = 64
@@ -192,6 +193,9 @@ func (n *Node) watchConn(conn *tls.Conn) net.Conn {
 
 // admit returns an error if a member may not open a channel for raft.
 func (l *raftListener) admit(ctx context.Context, h *treev1.RaftHello) error {
+	if l.n.isStalled() { // each channel would leave a goroutine that waits for the disk
+		return raftio.ErrStalled
+	}
 	if to := h.GetChannel().GetTo(); to != string(l.n.id) {
 		return refused("the hello is for server %q, and this is %s", to, l.n.id)
 	}
@@ -266,7 +270,7 @@ func (n *Node) identity() *treev1.IdentifyResponse {
 	if r := n.raft.Load(); r != nil {
 		id.LastIndex = r.LastIndex()
 		id.Empty = id.LastIndex == 0
-		_, id.RootRaftAddress = leader(r)
+		_, id.RootRaftAddress = n.leader(r)
 		id.Root = n.rootAddr()
 		if !id.Empty {
 			id.Members, id.RaftAddresses = n.memberSites(), n.addresses()

@@ -63,6 +63,8 @@ func (n *Node) RestoreRecords(ctx context.Context, actor string, saved *catalog.
 		return nil, err
 	}
 	runtime.GC() // or the trial stays in memory while the catalog grows again
+	l.restores.Add(1)
+	defer l.restores.Add(-1)
 	done := 0
 	for part, err := range parts {
 		// One after the other: each part builds on the one before.
@@ -282,6 +284,9 @@ func (a *attachClient) acceptIfEmpty(ctx context.Context, w *treev1.Welcome) {
 	epoch, snap := w.GetPosition().GetEpoch(), a.l.n.Catalog()
 	if !w.GetForeignEpoch() || snap.Len() > 0 || epoch == snap.Position().GetEpoch() || epoch == snap.Accepted() {
 		return
+	}
+	if table := snap.Access(); len(table.GetRevocations()) > 0 && ancestorOf(w.GetAncestors(), table.GetEpoch()) == nil {
+		return // a restore may follow, and needs them
 	}
 	if _, _, err := a.l.n.AcceptEpoch(ctx, "fanoutd", epoch); err != nil && ctx.Err() == nil {
 		a.l.n.log.Warn("the parent's new catalog was not accepted", "error", err) // the next attachment tries again

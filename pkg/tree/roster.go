@@ -117,7 +117,7 @@ func (n *Node) rootSite() (site, raftAddr string) {
 	if r == nil {
 		return "", ""
 	}
-	return leader(r)
+	return n.leader(r)
 }
 
 // rootAddr returns the root's fabric address; "" if it is not known.

@@ -154,9 +154,9 @@ func splitID(id raft.ServerID) (site, incarnation string) {
 }
 
 // leader returns the site and raft address of the leader that this member knows; "" if there is none.
-func leader(r *raft.Raft) (site, addr string) {
+func (n *Node) leader(r *raft.Raft) (site, addr string) {
 	a, id := r.LeaderWithID()
-	if a == "" || id == "" {
+	if a == "" || id == "" || n.isStalled() {
 		return "", ""
 	}
 	site, _ = splitID(id)

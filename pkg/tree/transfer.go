@@ -102,7 +102,7 @@ func (l *leadership) transferTo(ctx context.Context, s raft.Server) (string, err
 		return "", err
 	}
 	for {
-		now, _ := leader(l.raft)
+		now, _ := l.n.leader(l.raft)
 		if now != "" && (now != l.n.cfg.Site || l.ctx.Err() != nil) {
 			if now != site {
 				return "", refused("leadership was transferred to %s, but %s leads", site, now)

@@ -257,7 +257,7 @@ func (e *entry) lastSite(state, reason string) *treev1.SiteHealth {
 	if h.LastContact == nil && !neverReported(h) && e.via != nil {
 		h.LastContact = timestamppb.New(e.via.contact)
 	}
-	h.State, h.Reason, h.Rate, h.Diverged = state, reason, 0, false
+	h.State, h.Reason, h.Rate, h.Diverged, h.Down = state, reason, 0, false, nil
 	return h
 }
 
@@ -324,6 +324,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 			h.WebhookRefusal = message.Shorten(h.GetWebhookRefusal())
 		}
 		shortenTrouble(h.GetTrouble())
+		shortenTrouble(h.GetDown())
 		shortenFaults(h)
 	}
 	for _, p := range u.GetPending() {

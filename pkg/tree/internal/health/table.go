@@ -517,10 +517,31 @@ func (t *Table) MarkUnreachable(group, site, reason string) bool {
 	if e.seq != 0 && !e.gone {
 		h = proto.CloneOf(e.msg.(*treev1.SiteHealth))
 	}
-	h.State, h.Reason, h.Rate, h.Diverged = Unreachable, reason, 0, false
+	h.State, h.Reason, h.Rate, h.Diverged, h.Down = Unreachable, reason, 0, false, nil
 	changed := t.set(e, h, nil)
 	if changed {
 		t.Changed.Notify()
 	}
 	return changed
+}
+
+// NoteDown stores why a site is unreachable, and reports whether it is. The next report of the site replaces that.
+func (t *Table) NoteDown(group, site string, why *treev1.Trouble) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e := t.sites[site]
+	if !e.known() {
+		return false
+	}
+	h := proto.CloneOf(e.msg.(*treev1.SiteHealth))
+	if h.Group != group || h.State != Unreachable {
+		return false
+	}
+	h.Down = &treev1.Trouble{Cause: why.Cause, ExactCause: why.ExactCause, Summary: why.Summary, Mend: why.Mend, Error: why.Error}
+	shortenTrouble(h.Down)
+	h.Disk, h.RegistryDisk = nil, nil // the free space of long ago would contradict it
+	if h.Reason = h.Down.Summary; t.set(e, h, e.via) {
+		t.Changed.Notify()
+	}
+	return true
 }

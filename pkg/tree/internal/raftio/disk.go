@@ -3,6 +3,8 @@
 package raftio
 
 import (
+	"errors"
+	"io/fs"
 	"log/slog"
 	"runtime"
 	"sync"
@@ -11,8 +13,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// diskPause is the pause between attempts to write to a disk that fails.
-const diskPause = time.Second
+const (
+	// diskPause is the pause between attempts to write to a disk that fails.
+	diskPause = time.Second
+	// A write is stalled after leastStall, or after twice the time of the slowest one within slowMemory, up to
+	// mostStall. So a disk that is merely slow causes one election, and not one for each write.
+	leastStall, mostStall, slowMemory = 15 * time.Second, 2 * time.Minute, time.Hour
+)
+
+// ErrStalled means that a write has not returned for a long time.
+var ErrStalled error = &fs.PathError{Op: "write", Path: "raft.db", Err: errors.New("the disk does not answer")}
 
 // Store is what raft writes to: raftboltdb.BoltStore.
 type Store interface {
@@ -39,6 +49,8 @@ type Disk struct {
 
 	mu      sync.Mutex
 	lastErr error
+	slowest time.Duration // of the recent writes
+	slowAt  time.Time     // when a write last took long
 }
 
 // NewDisk returns a Disk that writes to store. fault is for tests, and may be nil.
@@ -51,7 +63,7 @@ func NewDisk(store Store, fault func(op string) error, log *slog.Logger, yields 
 // down.
 func (d *Disk) Stop() { d.stopOnce.Do(func() { close(d.stopped) }) }
 
-// Err returns the error of the last write; nil if it succeeded.
+// Err returns the error of the last write, or ErrStalled; nil if it succeeded.
 func (d *Disk) Err() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -64,7 +76,7 @@ func (d *Disk) note(err error) {
 	d.lastErr = err
 	d.mu.Unlock()
 	switch {
-	case (was == nil) == (err == nil):
+	case (was == nil) == (err == nil) && (was == ErrStalled) == (err == ErrStalled):
 		return
 	case err != nil:
 		d.log.Warn("the raft log can't be written: this member takes no part in the group until it can",
@@ -75,16 +87,35 @@ func (d *Disk) note(err error) {
 	d.changed()
 }
 
-// try writes once.
+// try writes once. A write that is stalled can't be given up, since it may still reach the log.
 func (d *Disk) try(op string, write func() error) (err error) {
+	began, noted := time.Now(), make(chan struct{})
+	stall := time.AfterFunc(d.stallTime(), func() { d.note(ErrStalled); close(noted) })
 	if d.fault != nil {
 		err = d.fault(op)
 	}
 	if err == nil {
 		err = write()
 	}
+	if !stall.Stop() {
+		<-noted
+	}
+	if took := time.Since(began); took > leastStall/2 && took < mostStall {
+		d.mu.Lock()
+		d.slowest, d.slowAt = max(d.slowest, took), time.Now()
+		d.mu.Unlock()
+	}
 	d.note(err)
 	return err
+}
+
+func (d *Disk) stallTime() time.Duration {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if time.Since(d.slowAt) > slowMemory {
+		d.slowest = 0
+	}
+	return min(max(2*d.slowest, leastStall), mostStall)
 }
 
 // retry writes until it succeeds or stop is called.

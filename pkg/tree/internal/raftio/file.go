@@ -19,8 +19,7 @@ type File struct {
 	reads boltfile.Reads
 }
 
-// OpenFile opens the file, and compacts it if most of it is free.
-func OpenFile(options raftboltdb.Options, log *slog.Logger) (*File, error) {
+func open(options raftboltdb.Options) (*File, error) {
 	store, err := raftboltdb.New(options)
 	if err != nil {
 		return nil, err
@@ -30,10 +29,18 @@ func OpenFile(options raftboltdb.Options, log *slog.Logger) (*File, error) {
 	if !conn.IsValid() || conn.Type() != reflect.TypeFor[*bbolt.DB]() {
 		return nil, errors.Join(errors.New("this version of raft-boltdb is not supported"), store.Close())
 	}
-	f := &File{BoltStore: store, db: (*bbolt.DB)(conn.UnsafePointer())}
+	return &File{BoltStore: store, db: (*bbolt.DB)(conn.UnsafePointer())}, nil
+}
+
+// OpenFile opens the file, and compacts it if most of it is free.
+func OpenFile(options raftboltdb.Options, log *slog.Logger) (*File, error) {
+	f, err := open(options)
+	if err != nil {
+		return nil, err
+	}
 	switch replaced, err := boltfile.Compact(f.db, log); {
 	case err != nil:
-		return nil, errors.Join(err, store.Close())
+		return nil, errors.Join(err, f.Close())
 	case replaced:
 		return OpenFile(options, log)
 	}

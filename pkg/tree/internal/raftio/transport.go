@@ -12,14 +12,16 @@ import (
 // transport adds the ID of the intended server to the address that raft dials: see raftListener.
 type transport struct {
 	*raft.NetworkTransport
+	silent func() bool
 	rpcs   chan raft.RPC
 	closed chan struct{}
 	once   sync.Once
 	wg     sync.WaitGroup
 }
 
-func NewTransport(net *raft.NetworkTransport) *transport {
-	t := &transport{NetworkTransport: net, rpcs: make(chan raft.RPC), closed: make(chan struct{})}
+// NewTransport returns a transport that sends neither entries nor heartbeats while silent returns true.
+func NewTransport(net *raft.NetworkTransport, silent func() bool) *transport {
+	t := &transport{NetworkTransport: net, silent: silent, rpcs: make(chan raft.RPC), closed: make(chan struct{})}
 	t.wg.Go(func() {
 		for {
 			select {
@@ -83,6 +85,9 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID,
 
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest,
 	resp *raft.AppendEntriesResponse) error {
+	if t.silent() {
+		return ErrStalled
+	}
 	return t.NetworkTransport.AppendEntries(id, addressOf(id, target), args, resp)
 }
 

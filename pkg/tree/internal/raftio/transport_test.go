@@ -13,7 +13,7 @@ func TestTransport_OneVotePerTerm(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	trans, conf, store := NewTransport(network), raft.DefaultConfig(), raft.NewInmemStore()
+	trans, conf, store := NewTransport(network, nil), raft.DefaultConfig(), raft.NewInmemStore()
 	conf.LocalID, conf.LogOutput = "voter", t.Output()
 	r, err := raft.NewRaft(conf, &raft.MockFSM{}, store, store, raft.NewInmemSnapshotStore(), trans)
 	if err != nil {

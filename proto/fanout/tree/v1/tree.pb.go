@@ -28,6 +28,107 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// ReportDownRequest names a site whose machine has a problem.
+type ReportDownRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group is the path of the caller's group.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// site is the calling site.
+	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
+	// problem says what is wrong.
+	Problem       *Trouble `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportDownRequest) Reset() {
+	*x = ReportDownRequest{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportDownRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportDownRequest) ProtoMessage() {}
+
+func (x *ReportDownRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportDownRequest.ProtoReflect.Descriptor instead.
+func (*ReportDownRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *ReportDownRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *ReportDownRequest) GetSite() string {
+	if x != nil {
+		return x.Site
+	}
+	return ""
+}
+
+func (x *ReportDownRequest) GetProblem() *Trouble {
+	if x != nil {
+		return x.Problem
+	}
+	return nil
+}
+
+// ReportDownResponse is empty.
+type ReportDownResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportDownResponse) Reset() {
+	*x = ReportDownResponse{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportDownResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportDownResponse) ProtoMessage() {}
+
+func (x *ReportDownResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportDownResponse.ProtoReflect.Descriptor instead.
+func (*ReportDownResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{1}
+}
+
 // GetTombstonesRequest names refs that have no record in the catalog of a group.
 type GetTombstonesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -45,7 +146,7 @@ type GetTombstonesRequest struct {
 
 func (x *GetTombstonesRequest) Reset() {
 	*x = GetTombstonesRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[0]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -57,7 +158,7 @@ func (x *GetTombstonesRequest) String() string {
 func (*GetTombstonesRequest) ProtoMessage() {}
 
 func (x *GetTombstonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[0]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -70,7 +171,7 @@ func (x *GetTombstonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTombstonesRequest.ProtoReflect.Descriptor instead.
 func (*GetTombstonesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{0}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *GetTombstonesRequest) GetGroup() string {
@@ -115,7 +216,7 @@ type GetTombstonesResponse struct {
 
 func (x *GetTombstonesResponse) Reset() {
 	*x = GetTombstonesResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[1]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -127,7 +228,7 @@ func (x *GetTombstonesResponse) String() string {
 func (*GetTombstonesResponse) ProtoMessage() {}
 
 func (x *GetTombstonesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[1]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -140,7 +241,7 @@ func (x *GetTombstonesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTombstonesResponse.ProtoReflect.Descriptor instead.
 func (*GetTombstonesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{1}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *GetTombstonesResponse) GetTombstones() []*v1.Record {
@@ -172,7 +273,7 @@ type GetRecordsRequest struct {
 
 func (x *GetRecordsRequest) Reset() {
 	*x = GetRecordsRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[2]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -184,7 +285,7 @@ func (x *GetRecordsRequest) String() string {
 func (*GetRecordsRequest) ProtoMessage() {}
 
 func (x *GetRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[2]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -197,7 +298,7 @@ func (x *GetRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecordsRequest.ProtoReflect.Descriptor instead.
 func (*GetRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{2}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GetRecordsRequest) GetGroup() string {
@@ -234,7 +335,7 @@ type GetRecordsResponse struct {
 
 func (x *GetRecordsResponse) Reset() {
 	*x = GetRecordsResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[3]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -246,7 +347,7 @@ func (x *GetRecordsResponse) String() string {
 func (*GetRecordsResponse) ProtoMessage() {}
 
 func (x *GetRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[3]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -259,7 +360,7 @@ func (x *GetRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecordsResponse.ProtoReflect.Descriptor instead.
 func (*GetRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{3}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetRecordsResponse) GetRecords() []*v1.Record {
@@ -289,7 +390,7 @@ type Trust struct {
 
 func (x *Trust) Reset() {
 	*x = Trust{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[4]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -301,7 +402,7 @@ func (x *Trust) String() string {
 func (*Trust) ProtoMessage() {}
 
 func (x *Trust) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[4]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -314,7 +415,7 @@ func (x *Trust) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trust.ProtoReflect.Descriptor instead.
 func (*Trust) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{4}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Trust) GetDocument() []byte {
@@ -331,6 +432,143 @@ func (x *Trust) GetNewest() []byte {
 	return nil
 }
 
+// RemindRequest has what headquarters signed in an ancestor of its epoch.
+type RemindRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group is the path of the caller's group.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// site is the calling site.
+	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
+	// access is the table of the group. Only the first of several requests has it.
+	Access *v1.Access `protobuf:"bytes,3,opt,name=access,proto3" json:"access,omitempty"`
+	// records are newer than the backup: first the purges, then other records of repositories with purges; at most 500.
+	Records       []*v1.Record `protobuf:"bytes,4,rep,name=records,proto3" json:"records,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemindRequest) Reset() {
+	*x = RemindRequest{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemindRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemindRequest) ProtoMessage() {}
+
+func (x *RemindRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemindRequest.ProtoReflect.Descriptor instead.
+func (*RemindRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RemindRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *RemindRequest) GetSite() string {
+	if x != nil {
+		return x.Site
+	}
+	return ""
+}
+
+func (x *RemindRequest) GetAccess() *v1.Access {
+	if x != nil {
+		return x.Access
+	}
+	return nil
+}
+
+func (x *RemindRequest) GetRecords() []*v1.Record {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+// RemindResponse says what the parent has now.
+type RemindResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// changed means that the call has changed the catalog.
+	Changed bool `protobuf:"varint,1,opt,name=changed,proto3" json:"changed,omitempty"`
+	// access_version is the version of headquarters' table; 0 at other parents. Earlier ones may lack the revocations.
+	AccessVersion uint64 `protobuf:"varint,2,opt,name=access_version,json=accessVersion,proto3" json:"access_version,omitempty"`
+	// purged are the images of the verified purges that are purged at the parent, too, as REPOSITORY@DIGEST.
+	Purged        []string `protobuf:"bytes,3,rep,name=purged,proto3" json:"purged,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemindResponse) Reset() {
+	*x = RemindResponse{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemindResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemindResponse) ProtoMessage() {}
+
+func (x *RemindResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemindResponse.ProtoReflect.Descriptor instead.
+func (*RemindResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *RemindResponse) GetChanged() bool {
+	if x != nil {
+		return x.Changed
+	}
+	return false
+}
+
+func (x *RemindResponse) GetAccessVersion() uint64 {
+	if x != nil {
+		return x.AccessVersion
+	}
+	return 0
+}
+
+func (x *RemindResponse) GetPurged() []string {
+	if x != nil {
+		return x.Purged
+	}
+	return nil
+}
+
 // VouchRequest is sent by a member of the leader's group.
 type VouchRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -342,7 +580,7 @@ type VouchRequest struct {
 
 func (x *VouchRequest) Reset() {
 	*x = VouchRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[5]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -354,7 +592,7 @@ func (x *VouchRequest) String() string {
 func (*VouchRequest) ProtoMessage() {}
 
 func (x *VouchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[5]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -367,7 +605,7 @@ func (x *VouchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VouchRequest.ProtoReflect.Descriptor instead.
 func (*VouchRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{5}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VouchRequest) GetSite() string {
@@ -388,7 +626,7 @@ type VouchResponse struct {
 
 func (x *VouchResponse) Reset() {
 	*x = VouchResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[6]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -400,7 +638,7 @@ func (x *VouchResponse) String() string {
 func (*VouchResponse) ProtoMessage() {}
 
 func (x *VouchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[6]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -413,7 +651,7 @@ func (x *VouchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VouchResponse.ProtoReflect.Descriptor instead.
 func (*VouchResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{6}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VouchResponse) GetIndex() uint64 {
@@ -439,7 +677,7 @@ type TunnelRequest struct {
 
 func (x *TunnelRequest) Reset() {
 	*x = TunnelRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[7]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -451,7 +689,7 @@ func (x *TunnelRequest) String() string {
 func (*TunnelRequest) ProtoMessage() {}
 
 func (x *TunnelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[7]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -464,7 +702,7 @@ func (x *TunnelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelRequest.ProtoReflect.Descriptor instead.
 func (*TunnelRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{7}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TunnelRequest) GetKind() isTunnelRequest_Kind {
@@ -525,7 +763,7 @@ type TunnelHello struct {
 
 func (x *TunnelHello) Reset() {
 	*x = TunnelHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[8]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -537,7 +775,7 @@ func (x *TunnelHello) String() string {
 func (*TunnelHello) ProtoMessage() {}
 
 func (x *TunnelHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[8]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -550,7 +788,7 @@ func (x *TunnelHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelHello.ProtoReflect.Descriptor instead.
 func (*TunnelHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{8}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TunnelHello) GetGroup() string {
@@ -586,7 +824,7 @@ type TunnelResponse struct {
 
 func (x *TunnelResponse) Reset() {
 	*x = TunnelResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[9]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -598,7 +836,7 @@ func (x *TunnelResponse) String() string {
 func (*TunnelResponse) ProtoMessage() {}
 
 func (x *TunnelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[9]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -611,7 +849,7 @@ func (x *TunnelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelResponse.ProtoReflect.Descriptor instead.
 func (*TunnelResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{9}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TunnelResponse) GetData() []byte {
@@ -638,7 +876,7 @@ type AttachRequest struct {
 
 func (x *AttachRequest) Reset() {
 	*x = AttachRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[10]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -650,7 +888,7 @@ func (x *AttachRequest) String() string {
 func (*AttachRequest) ProtoMessage() {}
 
 func (x *AttachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[10]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -663,7 +901,7 @@ func (x *AttachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
 func (*AttachRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{10}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AttachRequest) GetKind() isAttachRequest_Kind {
@@ -770,7 +1008,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[11]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -782,7 +1020,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[11]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -795,7 +1033,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{11}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Hello) GetGroup() string {
@@ -925,7 +1163,7 @@ type Ack struct {
 
 func (x *Ack) Reset() {
 	*x = Ack{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[12]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -937,7 +1175,7 @@ func (x *Ack) String() string {
 func (*Ack) ProtoMessage() {}
 
 func (x *Ack) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[12]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -950,7 +1188,7 @@ func (x *Ack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ack.ProtoReflect.Descriptor instead.
 func (*Ack) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{12}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Ack) GetPosition() *v1.Position {
@@ -993,7 +1231,7 @@ type AttachResponse struct {
 
 func (x *AttachResponse) Reset() {
 	*x = AttachResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[13]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1005,7 +1243,7 @@ func (x *AttachResponse) String() string {
 func (*AttachResponse) ProtoMessage() {}
 
 func (x *AttachResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[13]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1018,7 +1256,7 @@ func (x *AttachResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachResponse.ProtoReflect.Descriptor instead.
 func (*AttachResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{13}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AttachResponse) GetKind() isAttachResponse_Kind {
@@ -1125,7 +1363,7 @@ type Redirect struct {
 
 func (x *Redirect) Reset() {
 	*x = Redirect{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[14]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1137,7 +1375,7 @@ func (x *Redirect) String() string {
 func (*Redirect) ProtoMessage() {}
 
 func (x *Redirect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[14]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1150,7 +1388,7 @@ func (x *Redirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redirect.ProtoReflect.Descriptor instead.
 func (*Redirect) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{14}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Redirect) GetFabricAddress() string {
@@ -1191,7 +1429,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[15]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1203,7 +1441,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[15]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1216,7 +1454,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{15}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Welcome) GetGroup() string {
@@ -1279,7 +1517,7 @@ type Parents struct {
 
 func (x *Parents) Reset() {
 	*x = Parents{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[16]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1291,7 +1529,7 @@ func (x *Parents) String() string {
 func (*Parents) ProtoMessage() {}
 
 func (x *Parents) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[16]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1304,7 +1542,7 @@ func (x *Parents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Parents.ProtoReflect.Descriptor instead.
 func (*Parents) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{16}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Parents) GetMembers() []*ParentMember {
@@ -1331,7 +1569,7 @@ type ParentMember struct {
 
 func (x *ParentMember) Reset() {
 	*x = ParentMember{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[17]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1343,7 +1581,7 @@ func (x *ParentMember) String() string {
 func (*ParentMember) ProtoMessage() {}
 
 func (x *ParentMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[17]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1356,7 +1594,7 @@ func (x *ParentMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParentMember.ProtoReflect.Descriptor instead.
 func (*ParentMember) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{17}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ParentMember) GetSite() string {
@@ -1421,7 +1659,7 @@ type Records struct {
 
 func (x *Records) Reset() {
 	*x = Records{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[18]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1433,7 +1671,7 @@ func (x *Records) String() string {
 func (*Records) ProtoMessage() {}
 
 func (x *Records) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[18]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1446,7 +1684,7 @@ func (x *Records) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Records.ProtoReflect.Descriptor instead.
 func (*Records) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{18}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Records) GetRecords() []*v1.Record {
@@ -1554,7 +1792,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[19]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1566,7 +1804,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[19]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1579,7 +1817,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{19}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Heartbeat) GetPosition() *v1.Position {
@@ -1672,7 +1910,7 @@ type CutOff struct {
 
 func (x *CutOff) Reset() {
 	*x = CutOff{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[20]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1684,7 +1922,7 @@ func (x *CutOff) String() string {
 func (*CutOff) ProtoMessage() {}
 
 func (x *CutOff) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[20]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1697,7 +1935,7 @@ func (x *CutOff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOff.ProtoReflect.Descriptor instead.
 func (*CutOff) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{20}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CutOff) GetGroup() string {
@@ -1731,7 +1969,7 @@ type Unpublished struct {
 
 func (x *Unpublished) Reset() {
 	*x = Unpublished{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1743,7 +1981,7 @@ func (x *Unpublished) String() string {
 func (*Unpublished) ProtoMessage() {}
 
 func (x *Unpublished) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1756,7 +1994,7 @@ func (x *Unpublished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unpublished.ProtoReflect.Descriptor instead.
 func (*Unpublished) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{21}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Unpublished) GetRefs() []*PendingRef {
@@ -1798,7 +2036,7 @@ type UnreadRegistry struct {
 
 func (x *UnreadRegistry) Reset() {
 	*x = UnreadRegistry{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1810,7 +2048,7 @@ func (x *UnreadRegistry) String() string {
 func (*UnreadRegistry) ProtoMessage() {}
 
 func (x *UnreadRegistry) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1823,7 +2061,7 @@ func (x *UnreadRegistry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnreadRegistry.ProtoReflect.Descriptor instead.
 func (*UnreadRegistry) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{22}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *UnreadRegistry) GetSite() string {
@@ -1875,7 +2113,7 @@ type HealthUpdate struct {
 
 func (x *HealthUpdate) Reset() {
 	*x = HealthUpdate{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1887,7 +2125,7 @@ func (x *HealthUpdate) String() string {
 func (*HealthUpdate) ProtoMessage() {}
 
 func (x *HealthUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1900,7 +2138,7 @@ func (x *HealthUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthUpdate.ProtoReflect.Descriptor instead.
 func (*HealthUpdate) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{23}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *HealthUpdate) GetFull() bool {
@@ -2000,7 +2238,7 @@ type GroupHealth struct {
 
 func (x *GroupHealth) Reset() {
 	*x = GroupHealth{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2012,7 +2250,7 @@ func (x *GroupHealth) String() string {
 func (*GroupHealth) ProtoMessage() {}
 
 func (x *GroupHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2025,7 +2263,7 @@ func (x *GroupHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupHealth.ProtoReflect.Descriptor instead.
 func (*GroupHealth) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{24}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GroupHealth) GetGroup() string {
@@ -2298,14 +2536,16 @@ type SiteHealth struct {
 	Deferred *Deferred `protobuf:"bytes,141,opt,name=deferred,proto3" json:"deferred,omitempty"`
 	// diverged is set by a root if the site's agent has stopped because its state differs from that of the other
 	// members. An older root says that only in reason.
-	Diverged      bool `protobuf:"varint,142,opt,name=diverged,proto3" json:"diverged,omitempty"`
+	Diverged bool `protobuf:"varint,142,opt,name=diverged,proto3" json:"diverged,omitempty"`
+	// down is set by a root if an unreachable site has reported why it takes no part in its group.
+	Down          *Trouble `protobuf:"bytes,143,opt,name=down,proto3" json:"down,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SiteHealth) Reset() {
 	*x = SiteHealth{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2317,7 +2557,7 @@ func (x *SiteHealth) String() string {
 func (*SiteHealth) ProtoMessage() {}
 
 func (x *SiteHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2330,7 +2570,7 @@ func (x *SiteHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteHealth.ProtoReflect.Descriptor instead.
 func (*SiteHealth) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{25}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SiteHealth) GetSite() string {
@@ -2676,6 +2916,13 @@ func (x *SiteHealth) GetDiverged() bool {
 	return false
 }
 
+func (x *SiteHealth) GetDown() *Trouble {
+	if x != nil {
+		return x.Down
+	}
+	return nil
+}
+
 // Deferred says how far a site has put off records. The revision of its health stays below the first of them.
 type Deferred struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2692,7 +2939,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2704,7 +2951,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2717,7 +2964,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{26}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Deferred) GetLast() uint64 {
@@ -2756,7 +3003,7 @@ type PurgeReport struct {
 
 func (x *PurgeReport) Reset() {
 	*x = PurgeReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2768,7 +3015,7 @@ func (x *PurgeReport) String() string {
 func (*PurgeReport) ProtoMessage() {}
 
 func (x *PurgeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2781,7 +3028,7 @@ func (x *PurgeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeReport.ProtoReflect.Descriptor instead.
 func (*PurgeReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{27}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PurgeReport) GetRevision() uint64 {
@@ -2820,7 +3067,7 @@ type OpenPurge struct {
 
 func (x *OpenPurge) Reset() {
 	*x = OpenPurge{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2832,7 +3079,7 @@ func (x *OpenPurge) String() string {
 func (*OpenPurge) ProtoMessage() {}
 
 func (x *OpenPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2845,7 +3092,7 @@ func (x *OpenPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenPurge.ProtoReflect.Descriptor instead.
 func (*OpenPurge) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *OpenPurge) GetRevision() uint64 {
@@ -2881,7 +3128,7 @@ type Shadow struct {
 
 func (x *Shadow) Reset() {
 	*x = Shadow{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2893,7 +3140,7 @@ func (x *Shadow) String() string {
 func (*Shadow) ProtoMessage() {}
 
 func (x *Shadow) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2906,7 +3153,7 @@ func (x *Shadow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shadow.ProtoReflect.Descriptor instead.
 func (*Shadow) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Shadow) GetTakenOver() []string {
@@ -2929,7 +3176,7 @@ type RegistryName struct {
 
 func (x *RegistryName) Reset() {
 	*x = RegistryName{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2941,7 +3188,7 @@ func (x *RegistryName) String() string {
 func (*RegistryName) ProtoMessage() {}
 
 func (x *RegistryName) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2954,7 +3201,7 @@ func (x *RegistryName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryName.ProtoReflect.Descriptor instead.
 func (*RegistryName) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RegistryName) GetMatch() string {
@@ -2984,7 +3231,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2996,7 +3243,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3009,7 +3256,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Disk) GetFree() int64 {
@@ -3090,7 +3337,7 @@ type PendingRef struct {
 
 func (x *PendingRef) Reset() {
 	*x = PendingRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3102,7 +3349,7 @@ func (x *PendingRef) String() string {
 func (*PendingRef) ProtoMessage() {}
 
 func (x *PendingRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3115,7 +3362,7 @@ func (x *PendingRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRef.ProtoReflect.Descriptor instead.
 func (*PendingRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PendingRef) GetSite() string {
@@ -3293,7 +3540,7 @@ type PendingRuns struct {
 
 func (x *PendingRuns) Reset() {
 	*x = PendingRuns{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3305,7 +3552,7 @@ func (x *PendingRuns) String() string {
 func (*PendingRuns) ProtoMessage() {}
 
 func (x *PendingRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3318,7 +3565,7 @@ func (x *PendingRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRuns.ProtoReflect.Descriptor instead.
 func (*PendingRuns) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PendingRuns) GetRuns() []uint32 {
@@ -3414,7 +3661,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3426,7 +3673,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3439,7 +3686,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Trouble) GetCause() string {
@@ -3526,7 +3773,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3538,7 +3785,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3551,7 +3798,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -3611,7 +3858,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3623,7 +3870,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3636,7 +3883,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -3676,7 +3923,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3688,7 +3935,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3701,7 +3948,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -3742,7 +3989,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3754,7 +4001,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3767,7 +4014,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Checksums) GetId() string {
@@ -3809,7 +4056,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3821,7 +4068,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3834,7 +4081,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -3880,7 +4127,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3892,7 +4139,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3905,7 +4152,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -4007,7 +4254,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4019,7 +4266,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4032,7 +4279,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -4067,7 +4314,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4079,7 +4326,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4092,7 +4339,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -4120,7 +4367,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4132,7 +4379,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4145,7 +4392,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -4185,7 +4432,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4197,7 +4444,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4210,7 +4457,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
 }
 
 // IdentifyResponse identifies an agent.
@@ -4248,7 +4495,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4260,7 +4507,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4273,7 +4520,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -4389,7 +4636,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4401,7 +4648,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4414,7 +4661,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -4523,7 +4770,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4535,7 +4782,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4548,7 +4795,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -4574,7 +4821,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4586,7 +4833,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4599,7 +4846,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -4634,7 +4881,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4646,7 +4893,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4659,7 +4906,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -4686,7 +4933,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4698,7 +4945,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4711,7 +4958,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -4746,7 +4993,12 @@ var File_fanout_tree_v1_tree_proto protoreflect.FileDescriptor
 
 const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\n" +
-	"\x19fanout/tree/v1/tree.proto\x12\x0efanout.tree.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a!fanout/transfer/v1/transfer.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"j\n" +
+	"\x19fanout/tree/v1/tree.proto\x12\x0efanout.tree.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a!fanout/transfer/v1/transfer.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"p\n" +
+	"\x11ReportDownRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
+	"\x04site\x18\x02 \x01(\tR\x04site\x121\n" +
+	"\aproblem\x18\x03 \x01(\v2\x17.fanout.tree.v1.TroubleR\aproblem\"\x14\n" +
+	"\x12ReportDownResponse\"j\n" +
 	"\x14GetTombstonesRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x14\n" +
@@ -4766,7 +5018,16 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\banswered\x18\x02 \x01(\rR\banswered\";\n" +
 	"\x05Trust\x12\x1a\n" +
 	"\bdocument\x18\x01 \x01(\fR\bdocument\x12\x16\n" +
-	"\x06newest\x18\x02 \x01(\fR\x06newest\"\"\n" +
+	"\x06newest\x18\x02 \x01(\fR\x06newest\"\xa1\x01\n" +
+	"\rRemindRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
+	"\x04site\x18\x02 \x01(\tR\x04site\x121\n" +
+	"\x06access\x18\x03 \x01(\v2\x19.fanout.catalog.v1.AccessR\x06access\x123\n" +
+	"\arecords\x18\x04 \x03(\v2\x19.fanout.catalog.v1.RecordR\arecords\"i\n" +
+	"\x0eRemindResponse\x12\x18\n" +
+	"\achanged\x18\x01 \x01(\bR\achanged\x12%\n" +
+	"\x0eaccess_version\x18\x02 \x01(\x04R\raccessVersion\x12\x16\n" +
+	"\x06purged\x18\x03 \x03(\tR\x06purged\"\"\n" +
 	"\fVouchRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\"%\n" +
 	"\rVouchResponse\x12\x14\n" +
@@ -4906,7 +5167,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\rrate_override\x18( \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\frateOverride\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa8\x10\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd6\x10\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -4961,7 +5222,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06purges\x18\x82\x01 \x01(\v2\x1b.fanout.tree.v1.PurgeReportR\x06purges\x12\x19\n" +
 	"\asending\x18\x8c\x01 \x01(\bR\asending\x125\n" +
 	"\bdeferred\x18\x8d\x01 \x01(\v2\x18.fanout.tree.v1.DeferredR\bdeferred\x12\x1b\n" +
-	"\bdiverged\x18\x8e\x01 \x01(\bR\bdiverged\"R\n" +
+	"\bdiverged\x18\x8e\x01 \x01(\bR\bdiverged\x12,\n" +
+	"\x04down\x18\x8f\x01 \x01(\v2\x17.fanout.tree.v1.TroubleR\x04down\"R\n" +
 	"\bDeferred\x12\x12\n" +
 	"\x04last\x18\x01 \x01(\x04R\x04last\x12\x1a\n" +
 	"\bfollowed\x18\x02 \x01(\x04R\bfollowed\x12\x16\n" +
@@ -5132,17 +5394,20 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\x12<\n" +
 	"\bidentify\x18\x02 \x01(\v2 .fanout.tree.v1.IdentifyResponseR\bidentify\x120\n" +
 	"\x04join\x18\x03 \x01(\v2\x1c.fanout.tree.v1.JoinResponseR\x04join\x12\x18\n" +
-	"\aremoved\x18\x04 \x01(\bR\aremoved2\x88\x05\n" +
+	"\aremoved\x18\x04 \x01(\bR\aremoved2\xa6\x06\n" +
 	"\vTreeService\x12K\n" +
 	"\x06Attach\x12\x1d.fanout.tree.v1.AttachRequest\x1a\x1e.fanout.tree.v1.AttachResponse(\x010\x01\x12K\n" +
 	"\x06Follow\x12\x1d.fanout.tree.v1.FollowRequest\x1a\x1e.fanout.tree.v1.FollowResponse(\x010\x01\x12J\n" +
 	"\aPropose\x12\x1e.fanout.tree.v1.ProposeRequest\x1a\x1f.fanout.tree.v1.ProposeResponse\x12D\n" +
-	"\x05Vouch\x12\x1c.fanout.tree.v1.VouchRequest\x1a\x1d.fanout.tree.v1.VouchResponse\x12K\n" +
+	"\x05Vouch\x12\x1c.fanout.tree.v1.VouchRequest\x1a\x1d.fanout.tree.v1.VouchResponse\x12G\n" +
+	"\x06Remind\x12\x1d.fanout.tree.v1.RemindRequest\x1a\x1e.fanout.tree.v1.RemindResponse\x12K\n" +
 	"\x06Tunnel\x12\x1d.fanout.tree.v1.TunnelRequest\x1a\x1e.fanout.tree.v1.TunnelResponse(\x010\x01\x12M\n" +
 	"\bIdentify\x12\x1f.fanout.tree.v1.IdentifyRequest\x1a .fanout.tree.v1.IdentifyResponse\x12S\n" +
 	"\n" +
 	"GetRecords\x12!.fanout.tree.v1.GetRecordsRequest\x1a\".fanout.tree.v1.GetRecordsResponse\x12\\\n" +
-	"\rGetTombstones\x12$.fanout.tree.v1.GetTombstonesRequest\x1a%.fanout.tree.v1.GetTombstonesResponseB9Z7github.com/fanout-io/fanout/proto/fanout/tree/v1;treev1b\x06proto3"
+	"\rGetTombstones\x12$.fanout.tree.v1.GetTombstonesRequest\x1a%.fanout.tree.v1.GetTombstonesResponse\x12S\n" +
+	"\n" +
+	"ReportDown\x12!.fanout.tree.v1.ReportDownRequest\x1a\".fanout.tree.v1.ReportDownResponseB9Z7github.com/fanout-io/fanout/proto/fanout/tree/v1;treev1b\x06proto3"
 
 var (
 	file_fanout_tree_v1_tree_proto_rawDescOnce sync.Once
@@ -5156,202 +5421,214 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
-	(*GetTombstonesRequest)(nil),  // 0: fanout.tree.v1.GetTombstonesRequest
-	(*GetTombstonesResponse)(nil), // 1: fanout.tree.v1.GetTombstonesResponse
-	(*GetRecordsRequest)(nil),     // 2: fanout.tree.v1.GetRecordsRequest
-	(*GetRecordsResponse)(nil),    // 3: fanout.tree.v1.GetRecordsResponse
-	(*Trust)(nil),                 // 4: fanout.tree.v1.Trust
-	(*VouchRequest)(nil),          // 5: fanout.tree.v1.VouchRequest
-	(*VouchResponse)(nil),         // 6: fanout.tree.v1.VouchResponse
-	(*TunnelRequest)(nil),         // 7: fanout.tree.v1.TunnelRequest
-	(*TunnelHello)(nil),           // 8: fanout.tree.v1.TunnelHello
-	(*TunnelResponse)(nil),        // 9: fanout.tree.v1.TunnelResponse
-	(*AttachRequest)(nil),         // 10: fanout.tree.v1.AttachRequest
-	(*Hello)(nil),                 // 11: fanout.tree.v1.Hello
-	(*Ack)(nil),                   // 12: fanout.tree.v1.Ack
-	(*AttachResponse)(nil),        // 13: fanout.tree.v1.AttachResponse
-	(*Redirect)(nil),              // 14: fanout.tree.v1.Redirect
-	(*Welcome)(nil),               // 15: fanout.tree.v1.Welcome
-	(*Parents)(nil),               // 16: fanout.tree.v1.Parents
-	(*ParentMember)(nil),          // 17: fanout.tree.v1.ParentMember
-	(*Records)(nil),               // 18: fanout.tree.v1.Records
-	(*Heartbeat)(nil),             // 19: fanout.tree.v1.Heartbeat
-	(*CutOff)(nil),                // 20: fanout.tree.v1.CutOff
-	(*Unpublished)(nil),           // 21: fanout.tree.v1.Unpublished
-	(*UnreadRegistry)(nil),        // 22: fanout.tree.v1.UnreadRegistry
-	(*HealthUpdate)(nil),          // 23: fanout.tree.v1.HealthUpdate
-	(*GroupHealth)(nil),           // 24: fanout.tree.v1.GroupHealth
-	(*SiteHealth)(nil),            // 25: fanout.tree.v1.SiteHealth
-	(*Deferred)(nil),              // 26: fanout.tree.v1.Deferred
-	(*PurgeReport)(nil),           // 27: fanout.tree.v1.PurgeReport
-	(*OpenPurge)(nil),             // 28: fanout.tree.v1.OpenPurge
-	(*Shadow)(nil),                // 29: fanout.tree.v1.Shadow
-	(*RegistryName)(nil),          // 30: fanout.tree.v1.RegistryName
-	(*Disk)(nil),                  // 31: fanout.tree.v1.Disk
-	(*PendingRef)(nil),            // 32: fanout.tree.v1.PendingRef
-	(*PendingRuns)(nil),           // 33: fanout.tree.v1.PendingRuns
-	(*Trouble)(nil),               // 34: fanout.tree.v1.Trouble
-	(*BlobProgress)(nil),          // 35: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 36: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 37: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 38: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 39: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 40: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 41: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 42: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 43: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 44: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 45: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 46: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 47: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 48: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 49: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 50: fanout.tree.v1.RaftReply
-	nil,                           // 51: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 52: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 53: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 54: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 55: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 56: fanout.catalog.v1.Record
-	(*v1.Position)(nil),           // 57: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 58: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 59: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 60: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 61: fanout.catalog.v1.Partial
-	(*v1.Ancestor)(nil),           // 62: fanout.catalog.v1.Ancestor
-	(*v11.Manifest)(nil),          // 63: fanout.transfer.v1.Manifest
-	(*timestamppb.Timestamp)(nil), // 64: google.protobuf.Timestamp
-	(*v1.Freeze)(nil),             // 65: fanout.catalog.v1.Freeze
-	(*v1.Access)(nil),             // 66: fanout.catalog.v1.Access
-	(*durationpb.Duration)(nil),   // 67: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 68: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 69: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 70: fanout.catalog.v1.RateOverride
-	(*v1.Member)(nil),             // 71: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 72: fanout.catalog.v1.Change
+	(*ReportDownRequest)(nil),     // 0: fanout.tree.v1.ReportDownRequest
+	(*ReportDownResponse)(nil),    // 1: fanout.tree.v1.ReportDownResponse
+	(*GetTombstonesRequest)(nil),  // 2: fanout.tree.v1.GetTombstonesRequest
+	(*GetTombstonesResponse)(nil), // 3: fanout.tree.v1.GetTombstonesResponse
+	(*GetRecordsRequest)(nil),     // 4: fanout.tree.v1.GetRecordsRequest
+	(*GetRecordsResponse)(nil),    // 5: fanout.tree.v1.GetRecordsResponse
+	(*Trust)(nil),                 // 6: fanout.tree.v1.Trust
+	(*RemindRequest)(nil),         // 7: fanout.tree.v1.RemindRequest
+	(*RemindResponse)(nil),        // 8: fanout.tree.v1.RemindResponse
+	(*VouchRequest)(nil),          // 9: fanout.tree.v1.VouchRequest
+	(*VouchResponse)(nil),         // 10: fanout.tree.v1.VouchResponse
+	(*TunnelRequest)(nil),         // 11: fanout.tree.v1.TunnelRequest
+	(*TunnelHello)(nil),           // 12: fanout.tree.v1.TunnelHello
+	(*TunnelResponse)(nil),        // 13: fanout.tree.v1.TunnelResponse
+	(*AttachRequest)(nil),         // 14: fanout.tree.v1.AttachRequest
+	(*Hello)(nil),                 // 15: fanout.tree.v1.Hello
+	(*Ack)(nil),                   // 16: fanout.tree.v1.Ack
+	(*AttachResponse)(nil),        // 17: fanout.tree.v1.AttachResponse
+	(*Redirect)(nil),              // 18: fanout.tree.v1.Redirect
+	(*Welcome)(nil),               // 19: fanout.tree.v1.Welcome
+	(*Parents)(nil),               // 20: fanout.tree.v1.Parents
+	(*ParentMember)(nil),          // 21: fanout.tree.v1.ParentMember
+	(*Records)(nil),               // 22: fanout.tree.v1.Records
+	(*Heartbeat)(nil),             // 23: fanout.tree.v1.Heartbeat
+	(*CutOff)(nil),                // 24: fanout.tree.v1.CutOff
+	(*Unpublished)(nil),           // 25: fanout.tree.v1.Unpublished
+	(*UnreadRegistry)(nil),        // 26: fanout.tree.v1.UnreadRegistry
+	(*HealthUpdate)(nil),          // 27: fanout.tree.v1.HealthUpdate
+	(*GroupHealth)(nil),           // 28: fanout.tree.v1.GroupHealth
+	(*SiteHealth)(nil),            // 29: fanout.tree.v1.SiteHealth
+	(*Deferred)(nil),              // 30: fanout.tree.v1.Deferred
+	(*PurgeReport)(nil),           // 31: fanout.tree.v1.PurgeReport
+	(*OpenPurge)(nil),             // 32: fanout.tree.v1.OpenPurge
+	(*Shadow)(nil),                // 33: fanout.tree.v1.Shadow
+	(*RegistryName)(nil),          // 34: fanout.tree.v1.RegistryName
+	(*Disk)(nil),                  // 35: fanout.tree.v1.Disk
+	(*PendingRef)(nil),            // 36: fanout.tree.v1.PendingRef
+	(*PendingRuns)(nil),           // 37: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 38: fanout.tree.v1.Trouble
+	(*BlobProgress)(nil),          // 39: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 40: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 41: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 42: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 43: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 44: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 45: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 46: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 47: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 48: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 49: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 50: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 51: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 52: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 53: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 54: fanout.tree.v1.RaftReply
+	nil,                           // 55: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 56: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 57: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 58: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 59: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 60: fanout.catalog.v1.Record
+	(*v1.Access)(nil),             // 61: fanout.catalog.v1.Access
+	(*v1.Position)(nil),           // 62: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 63: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 64: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 65: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 66: fanout.catalog.v1.Partial
+	(*v1.Ancestor)(nil),           // 67: fanout.catalog.v1.Ancestor
+	(*v11.Manifest)(nil),          // 68: fanout.transfer.v1.Manifest
+	(*timestamppb.Timestamp)(nil), // 69: google.protobuf.Timestamp
+	(*v1.Freeze)(nil),             // 70: fanout.catalog.v1.Freeze
+	(*durationpb.Duration)(nil),   // 71: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 72: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 73: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 74: fanout.catalog.v1.RateOverride
+	(*v1.Member)(nil),             // 75: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 76: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	56,  // 0: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	56,  // 1: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	8,   // 2: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
-	11,  // 3: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
-	12,  // 4: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
-	23,  // 5: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	57,  // 6: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	58,  // 7: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	51,  // 8: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	59,  // 9: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	60,  // 10: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	61,  // 11: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	57,  // 12: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
-	14,  // 13: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
-	15,  // 14: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
-	18,  // 15: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
-	19,  // 16: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
-	16,  // 17: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	57,  // 18: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	62,  // 19: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	16,  // 20: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	17,  // 21: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	56,  // 22: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	63,  // 23: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	57,  // 24: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	58,  // 25: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	57,  // 26: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	64,  // 27: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	65,  // 28: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
-	20,  // 29: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
-	21,  // 30: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	66,  // 31: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
-	4,   // 32: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	67,  // 33: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	64,  // 34: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	32,  // 35: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
-	22,  // 36: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	64,  // 37: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
-	24,  // 38: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
-	25,  // 39: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	32,  // 40: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	36,  // 41: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	57,  // 42: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	52,  // 43: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	64,  // 44: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	58,  // 45: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	68,  // 46: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	65,  // 47: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	64,  // 48: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	58,  // 49: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	69,  // 50: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	70,  // 51: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	64,  // 52: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	31,  // 53: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	31,  // 54: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	64,  // 55: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	64,  // 56: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	64,  // 57: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	64,  // 58: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	58,  // 59: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	64,  // 60: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	34,  // 61: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	30,  // 62: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	64,  // 63: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	29,  // 64: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	64,  // 65: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	27,  // 66: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	26,  // 67: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	28,  // 68: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	34,  // 69: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	64,  // 70: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	64,  // 71: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	34,  // 72: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	35,  // 73: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	33,  // 74: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	64,  // 75: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	71,  // 76: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	23,  // 77: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	38,  // 78: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	53,  // 79: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	40,  // 80: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	17,  // 81: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	17,  // 82: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	20,  // 83: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	21,  // 84: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	38,  // 85: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	4,   // 86: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	72,  // 87: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	43,  // 88: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	56,  // 89: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	54,  // 90: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	55,  // 91: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	47,  // 92: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	44,  // 93: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	48,  // 94: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	71,  // 95: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	45,  // 96: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	49,  // 97: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	10,  // 98: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	37,  // 99: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	41,  // 100: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	5,   // 101: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 102: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	44,  // 103: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	2,   // 104: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	0,   // 105: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	13,  // 106: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	39,  // 107: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	42,  // 108: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	6,   // 109: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	9,   // 110: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	45,  // 111: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	3,   // 112: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	1,   // 113: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	106, // [106:114] is the sub-list for method output_type
-	98,  // [98:106] is the sub-list for method input_type
-	98,  // [98:98] is the sub-list for extension type_name
-	98,  // [98:98] is the sub-list for extension extendee
-	0,   // [0:98] is the sub-list for field type_name
+	38,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
+	60,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	60,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	61,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
+	60,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
+	12,  // 5: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
+	15,  // 6: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
+	16,  // 7: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
+	27,  // 8: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	62,  // 9: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	63,  // 10: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	55,  // 11: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	64,  // 12: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	65,  // 13: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	66,  // 14: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	62,  // 15: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	18,  // 16: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
+	19,  // 17: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
+	22,  // 18: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
+	23,  // 19: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
+	20,  // 20: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
+	62,  // 21: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	67,  // 22: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	20,  // 23: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
+	21,  // 24: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
+	60,  // 25: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	68,  // 26: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	62,  // 27: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	63,  // 28: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	62,  // 29: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	69,  // 30: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	70,  // 31: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	24,  // 32: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
+	25,  // 33: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
+	61,  // 34: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	6,   // 35: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
+	71,  // 36: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	69,  // 37: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	36,  // 38: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	26,  // 39: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	69,  // 40: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	28,  // 41: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
+	29,  // 42: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
+	36,  // 43: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	40,  // 44: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	62,  // 45: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	56,  // 46: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	69,  // 47: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	63,  // 48: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	72,  // 49: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	70,  // 50: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	69,  // 51: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	63,  // 52: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	73,  // 53: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	74,  // 54: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	69,  // 55: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	35,  // 56: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	35,  // 57: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	69,  // 58: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	69,  // 59: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	69,  // 60: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	69,  // 61: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	63,  // 62: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	69,  // 63: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	38,  // 64: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	34,  // 65: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	69,  // 66: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	33,  // 67: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	69,  // 68: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	31,  // 69: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	30,  // 70: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	38,  // 71: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	32,  // 72: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	38,  // 73: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	69,  // 74: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	69,  // 75: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	38,  // 76: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	39,  // 77: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	37,  // 78: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	69,  // 79: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	75,  // 80: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	27,  // 81: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	42,  // 82: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	57,  // 83: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	44,  // 84: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	21,  // 85: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	21,  // 86: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	24,  // 87: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	25,  // 88: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	42,  // 89: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 90: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	76,  // 91: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	47,  // 92: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	60,  // 93: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	58,  // 94: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	59,  // 95: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	51,  // 96: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	48,  // 97: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	52,  // 98: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	75,  // 99: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	49,  // 100: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	53,  // 101: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	14,  // 102: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	41,  // 103: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	45,  // 104: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 105: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 106: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 107: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	48,  // 108: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 109: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 110: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 111: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 112: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	43,  // 113: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	46,  // 114: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 115: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 116: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 117: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	49,  // 118: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 119: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 120: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 121: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	112, // [112:122] is the sub-list for method output_type
+	102, // [102:112] is the sub-list for method input_type
+	102, // [102:102] is the sub-list for extension type_name
+	102, // [102:102] is the sub-list for extension extendee
+	0,   // [0:102] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -5359,25 +5636,25 @@ func file_fanout_tree_v1_tree_proto_init() {
 	if File_fanout_tree_v1_tree_proto != nil {
 		return
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[7].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[11].OneofWrappers = []any{
 		(*TunnelRequest_Hello)(nil),
 		(*TunnelRequest_Data)(nil),
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[10].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[14].OneofWrappers = []any{
 		(*AttachRequest_Hello)(nil),
 		(*AttachRequest_Ack)(nil),
 		(*AttachRequest_Health)(nil),
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[11].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[13].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[15].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[17].OneofWrappers = []any{
 		(*AttachResponse_Redirect)(nil),
 		(*AttachResponse_Welcome)(nil),
 		(*AttachResponse_Records)(nil),
 		(*AttachResponse_Heartbeat)(nil),
 		(*AttachResponse_Parents)(nil),
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[18].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[46].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[22].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[50].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -5388,7 +5665,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   56,
+			NumMessages:   60,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -26,10 +26,12 @@ const (
 	TreeService_Follow_FullMethodName        = "/fanout.tree.v1.TreeService/Follow"
 	TreeService_Propose_FullMethodName       = "/fanout.tree.v1.TreeService/Propose"
 	TreeService_Vouch_FullMethodName         = "/fanout.tree.v1.TreeService/Vouch"
+	TreeService_Remind_FullMethodName        = "/fanout.tree.v1.TreeService/Remind"
 	TreeService_Tunnel_FullMethodName        = "/fanout.tree.v1.TreeService/Tunnel"
 	TreeService_Identify_FullMethodName      = "/fanout.tree.v1.TreeService/Identify"
 	TreeService_GetRecords_FullMethodName    = "/fanout.tree.v1.TreeService/GetRecords"
 	TreeService_GetTombstones_FullMethodName = "/fanout.tree.v1.TreeService/GetTombstones"
+	TreeService_ReportDown_FullMethodName    = "/fanout.tree.v1.TreeService/ReportDown"
 )
 
 // TreeServiceClient is the client API for TreeService service.
@@ -56,6 +58,10 @@ type TreeServiceClient interface {
 	// that has applied the raft log up to this index has every change that was acknowledged before the call.
 	// FAILED_PRECONDITION: this member is not the leader, or has lost leadership.
 	Vouch(ctx context.Context, in *VouchRequest, opts ...grpc.CallOption) (*VouchResponse, error)
+	// Remind returns signed revocations and purges to a parent whose catalog was restored from a backup.
+	// Headquarters verifies and repeats them. Any other parent only answers. The call may be repeated, and a member
+	// that is not the leader relays it. ABORTED: the restore has not ended.
+	Remind(ctx context.Context, in *RemindRequest, opts ...grpc.CallOption) (*RemindResponse, error)
 	// Tunnel lets a parent call its child, which it cannot dial. The leader of the child group opens the stream
 	// to the leader of its parent group while it is attached, and keeps it open. The stream carries the bytes
 	// of an HTTP/2 connection on which the child is the server. FAILED_PRECONDITION: the child is not attached
@@ -71,6 +77,10 @@ type TreeServiceClient interface {
 	// GetTombstones asks headquarters whether refs are deleted. A site calls it at a parent for tags that it has
 	// delivered and whose records are gone. Any member answers, or passes the question on to its own parents.
 	GetTombstones(ctx context.Context, in *GetTombstonesRequest, opts ...grpc.CallOption) (*GetTombstonesResponse, error)
+	// ReportDown says why the agent of a site takes no part in its group. That agent calls it at the other members and
+	// at its parents, again and again. Any member relays the call to its leader. UNAVAILABLE: the leader does not count
+	// the site as unreachable yet.
+	ReportDown(ctx context.Context, in *ReportDownRequest, opts ...grpc.CallOption) (*ReportDownResponse, error)
 }
 
 type treeServiceClient struct {
@@ -127,6 +137,16 @@ func (c *treeServiceClient) Vouch(ctx context.Context, in *VouchRequest, opts ..
 	return out, nil
 }
 
+func (c *treeServiceClient) Remind(ctx context.Context, in *RemindRequest, opts ...grpc.CallOption) (*RemindResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemindResponse)
+	err := c.cc.Invoke(ctx, TreeService_Remind_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *treeServiceClient) Tunnel(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[TunnelRequest, TunnelResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &TreeService_ServiceDesc.Streams[2], TreeService_Tunnel_FullMethodName, cOpts...)
@@ -170,6 +190,16 @@ func (c *treeServiceClient) GetTombstones(ctx context.Context, in *GetTombstones
 	return out, nil
 }
 
+func (c *treeServiceClient) ReportDown(ctx context.Context, in *ReportDownRequest, opts ...grpc.CallOption) (*ReportDownResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportDownResponse)
+	err := c.cc.Invoke(ctx, TreeService_ReportDown_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // TreeServiceServer is the server API for TreeService service.
 // All implementations must embed UnimplementedTreeServiceServer
 // for forward compatibility.
@@ -194,6 +224,10 @@ type TreeServiceServer interface {
 	// that has applied the raft log up to this index has every change that was acknowledged before the call.
 	// FAILED_PRECONDITION: this member is not the leader, or has lost leadership.
 	Vouch(context.Context, *VouchRequest) (*VouchResponse, error)
+	// Remind returns signed revocations and purges to a parent whose catalog was restored from a backup.
+	// Headquarters verifies and repeats them. Any other parent only answers. The call may be repeated, and a member
+	// that is not the leader relays it. ABORTED: the restore has not ended.
+	Remind(context.Context, *RemindRequest) (*RemindResponse, error)
 	// Tunnel lets a parent call its child, which it cannot dial. The leader of the child group opens the stream
 	// to the leader of its parent group while it is attached, and keeps it open. The stream carries the bytes
 	// of an HTTP/2 connection on which the child is the server. FAILED_PRECONDITION: the child is not attached
@@ -209,6 +243,10 @@ type TreeServiceServer interface {
 	// GetTombstones asks headquarters whether refs are deleted. A site calls it at a parent for tags that it has
 	// delivered and whose records are gone. Any member answers, or passes the question on to its own parents.
 	GetTombstones(context.Context, *GetTombstonesRequest) (*GetTombstonesResponse, error)
+	// ReportDown says why the agent of a site takes no part in its group. That agent calls it at the other members and
+	// at its parents, again and again. Any member relays the call to its leader. UNAVAILABLE: the leader does not count
+	// the site as unreachable yet.
+	ReportDown(context.Context, *ReportDownRequest) (*ReportDownResponse, error)
 	mustEmbedUnimplementedTreeServiceServer()
 }
 
@@ -231,6 +269,9 @@ func (UnimplementedTreeServiceServer) Propose(context.Context, *ProposeRequest) 
 func (UnimplementedTreeServiceServer) Vouch(context.Context, *VouchRequest) (*VouchResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Vouch not implemented")
 }
+func (UnimplementedTreeServiceServer) Remind(context.Context, *RemindRequest) (*RemindResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Remind not implemented")
+}
 func (UnimplementedTreeServiceServer) Tunnel(grpc.BidiStreamingServer[TunnelRequest, TunnelResponse]) error {
 	return status.Error(codes.Unimplemented, "method Tunnel not implemented")
 }
@@ -242,6 +283,9 @@ func (UnimplementedTreeServiceServer) GetRecords(context.Context, *GetRecordsReq
 }
 func (UnimplementedTreeServiceServer) GetTombstones(context.Context, *GetTombstonesRequest) (*GetTombstonesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetTombstones not implemented")
+}
+func (UnimplementedTreeServiceServer) ReportDown(context.Context, *ReportDownRequest) (*ReportDownResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportDown not implemented")
 }
 func (UnimplementedTreeServiceServer) mustEmbedUnimplementedTreeServiceServer() {}
 func (UnimplementedTreeServiceServer) testEmbeddedByValue()                     {}
@@ -314,6 +358,24 @@ func _TreeService_Vouch_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _TreeService_Remind_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemindRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TreeServiceServer).Remind(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: TreeService_Remind_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TreeServiceServer).Remind(ctx, req.(*RemindRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _TreeService_Tunnel_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(TreeServiceServer).Tunnel(&grpc.GenericServerStream[TunnelRequest, TunnelResponse]{ServerStream: stream})
 }
@@ -375,6 +437,24 @@ func _TreeService_GetTombstones_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _TreeService_ReportDown_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportDownRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TreeServiceServer).ReportDown(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: TreeService_ReportDown_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TreeServiceServer).ReportDown(ctx, req.(*ReportDownRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // TreeService_ServiceDesc is the grpc.ServiceDesc for TreeService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -391,6 +471,10 @@ var TreeService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _TreeService_Vouch_Handler,
 		},
 		{
+			MethodName: "Remind",
+			Handler:    _TreeService_Remind_Handler,
+		},
+		{
 			MethodName: "Identify",
 			Handler:    _TreeService_Identify_Handler,
 		},
@@ -401,6 +485,10 @@ var TreeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetTombstones",
 			Handler:    _TreeService_GetTombstones_Handler,
+		},
+		{
+			MethodName: "ReportDown",
+			Handler:    _TreeService_ReportDown_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -1,0 +1,35 @@
+package tree
+
+import (
+	"context"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/tree/internal/message"
+)
+
+// ReportDown implements the tree service.
+func (s *service) ReportDown(ctx context.Context, req *treev1.ReportDownRequest) (*treev1.ReportDownResponse, error) {
+	n, t := s.n, req.GetProblem()
+	if t.GetSummary() == "" || !message.ValidText(req.GetGroup(), req.GetSite(), t.GetCause(), t.GetExactCause()) {
+		return nil, toStatus(message.Errorf("a malformed report"))
+	}
+	l := n.leadership.Load()
+	if l == nil {
+		ctx, root, err := n.relayToRoot(ctx, n.cfg.Dial, req.GetGroup(), req.GetSite())
+		if err != nil {
+			return nil, toStatus(err)
+		}
+		return root.ReportDown(ctx, req)
+	}
+	if err := n.authorizeChild(ctx, req.GetGroup(), req.GetSite()); err != nil {
+		return nil, toStatus(err)
+	}
+	if !l.table.NoteDown(req.GetGroup(), req.GetSite(), t) {
+		return nil, status.Errorf(codes.Unavailable, "%s does not count as unreachable", req.GetSite())
+	}
+	return &treev1.ReportDownResponse{}, nil
+}

@@ -1,0 +1,348 @@
+package tree
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree/internal/message"
+)
+
+// A restored headquarters lacks the revocations and purges since its backup. Its children still have them, with its
+// signature, and return them before they take anything from the new catalog.
+
+// maxNamedLosses bounds each list of names in the description of a loss.
+const maxNamedLosses = 20
+
+// offeredCatalog is what a child has learned on one stream about the catalog of its parent.
+type offeredCatalog struct {
+	ancestors []*catalogv1.Ancestor
+	access    *catalogv1.Access // nil: none has arrived
+	// These are from the answers to Remind.
+	accessVersion uint64
+	purged        []string
+}
+
+// ancestorOf returns the position at which an epoch was saved; nil if it is none of the ancestors.
+func ancestorOf(ancestors []*catalogv1.Ancestor, epoch string) *catalogv1.Position {
+	for _, a := range ancestors {
+		if a.GetPosition().GetEpoch() == epoch {
+			return a.GetPosition()
+		}
+	}
+	return nil
+}
+
+// remind returns this group's revocations and purges to a parent whose catalog was restored. After an error the
+// stream must not be read.
+func (a *attachClient) remind(h *liveStream, conn grpc.ClientConnInterface, w *treev1.Welcome) error {
+	n := a.l.n
+	h.busy.Store(true)
+	defer h.busy.Store(false)
+	defer h.touch()
+	changed := false
+	for _, req := range n.reminders(w.GetAncestors()) {
+		req.Group, req.Site = n.cfg.Group, n.cfg.Site
+		ctx, cancel := context.WithTimeout(h.ctx, n.cfg.Timeouts.Silence)
+		resp, err := treev1.NewTreeServiceClient(conn).Remind(ctx, req)
+		cancel()
+		if status.Code(err) == codes.Unimplemented {
+			return nil
+		}
+		if err != nil {
+			pause(h.ctx, n.cfg.Timeouts.Stream) // the next stream would follow at once
+			return err
+		}
+		changed = changed || resp.GetChanged()
+		a.mu.Lock()
+		a.offered.accessVersion = resp.GetAccessVersion()
+		a.offered.purged = append(a.offered.purged, resp.GetPurged()...)
+		a.mu.Unlock()
+	}
+	if changed { // the earlier answers, and what the stream holds already, are out of date
+		return errAgain
+	}
+	return nil
+}
+
+// reminders returns what this group has from the ancestors of its parent's epoch, in parts that suit a slow link.
+func (n *Node) reminders(ancestors []*catalogv1.Ancestor) (parts []*treev1.RemindRequest) {
+	snap := n.Catalog()
+	if table := snap.Access(); ancestorOf(ancestors, table.GetEpoch()) != nil {
+		parts = append(parts, &treev1.RemindRequest{Access: table})
+	}
+	saved := ancestorOf(ancestors, snap.Position().GetEpoch())
+	if saved == nil {
+		return parts
+	}
+	var records []*catalogv1.Record
+	hasPurge := map[string]bool{}
+	for rec := range snap.Marked() {
+		if catalog.IsPurge(rec) {
+			hasPurge[rec.GetRepository()] = true
+			if rec.GetRevision() > saved.GetRevision() {
+				records = append(records, rec)
+			}
+		}
+	}
+	// Pins come first: they prove the purge of an image that a tag has in the backup.
+	slices.SortStableFunc(records, func(x, y *catalogv1.Record) int {
+		return strings.Compare(catalog.PinnedDigest(y.GetTag()), catalog.PinnedDigest(x.GetTag()))
+	})
+	for rec := range snap.Since(saved.GetRevision()) {
+		if hasPurge[rec.GetRepository()] && !catalog.IsPurge(rec) && (rec.GetDeleted() || len(rec.GetHistory()) > 0) {
+			records = append(records, rec)
+		}
+	}
+	for len(records) > 0 {
+		count, fits := 0, n.messageBudget(firstShare)
+		for count < len(records) && fits(records[count]) {
+			count++
+		}
+		parts, records = append(parts, &treev1.RemindRequest{Records: records[:count]}), records[count:]
+	}
+	return parts
+}
+
+// Remind implements the tree service.
+func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev1.RemindResponse, error) {
+	n := s.n
+	if len(req.GetRecords()) > maxSendRecords || !message.ValidText(req.GetGroup(), req.GetSite()) {
+		return nil, toStatus(message.Errorf("a malformed reminder of %d records", len(req.GetRecords())))
+	}
+	l := n.leadership.Load()
+	if l == nil {
+		ctx, root, err := n.relayToRoot(ctx, n.cfg.Dial, req.GetGroup(), req.GetSite())
+		if err != nil {
+			return nil, toStatus(err)
+		}
+		return root.Remind(ctx, req)
+	}
+	if err := n.authorizeChild(ctx, req.GetGroup(), req.GetSite()); err != nil {
+		return nil, toStatus(err)
+	}
+	if l.restores.Load() > 0 { // the saved revocations would replace newer ones
+		return nil, toStatus(errAgain)
+	}
+	r := &reminder{l: l, req: req, resp: &treev1.RemindResponse{}}
+	n.trust.renew(n.Catalog())
+	if err := r.takeRevocations(ctx); err != nil {
+		return nil, toStatus(err)
+	}
+	if err := r.takePurges(ctx); err != nil {
+		return nil, toStatus(err)
+	}
+	if n.cfg.headquarters() { // another parent may still have the table of the old epoch
+		r.resp.AccessVersion = n.Catalog().Access().GetVersion()
+	}
+	return r.resp, nil
+}
+
+// reminder is one call of Remind at a root.
+type reminder struct {
+	l    *leadership
+	req  *treev1.RemindRequest
+	resp *treev1.RemindResponse
+}
+
+func (r *reminder) takeRevocations(ctx context.Context) error {
+	n, told := r.l.n, r.req.GetAccess()
+	if ancestorOf(n.Catalog().Ancestors(), told.GetEpoch()) == nil {
+		return nil
+	}
+	// Two children may return different revocations of one name, and the later one must stay.
+	if err := r.l.reminded.Lock(ctx); err != nil {
+		return err
+	}
+	defer r.l.reminded.Unlock()
+	keys, _ := n.trust.known()
+	own, invalid := n.Catalog().Access(), keys.VerifyAccess(told, time.Now())
+	for _, lost := range lostRevocations(told, own) {
+		if invalid != nil {
+			r.skip("revocations", invalid)
+			break
+		}
+		// The author of the table stays, since that person administers a table that has only grants.
+		if err := r.repeat(ctx, "the revocation of "+lost.GetId(), own.GetChangedBy(), &catalogv1.Change{
+			Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{Revocation: lost}}}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *reminder) takePurges(ctx context.Context) error {
+	n := r.l.n
+	keys, _ := n.trust.known()
+	var verified []*catalogv1.Record
+	var invalid error
+	for _, rec := range r.req.GetRecords() {
+		if err := keys.VerifyRecord(rec, r.req.GetGroup(), time.Now()); err != nil {
+			invalid = err
+			continue
+		}
+		verified = append(verified, rec)
+		if u, by := lostPurge(n.Catalog(), rec); u != nil {
+			if err := r.repeat(ctx, "the purge of "+catalog.RefOf(rec).String(), by,
+				&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: u}}); err != nil {
+				return err
+			}
+		}
+	}
+	if invalid != nil {
+		r.skip("purges", invalid)
+	}
+	for _, rec := range verified {
+		if image := purgedImage(n.Catalog(), rec); image != "" {
+			r.resp.Purged = append(r.resp.Purged, image)
+		}
+	}
+	return nil
+}
+
+// repeat proposes a decision again at headquarters. A refusal is no error, since the child must attach nevertheless.
+func (r *reminder) repeat(ctx context.Context, what, by string, c *catalogv1.Change) error {
+	if !r.l.n.cfg.headquarters() {
+		return nil
+	}
+	results, err := r.l.propose(ctx, by, []*catalogv1.Change{c})
+	switch {
+	case isRefusal(err):
+		r.skip(what, err)
+	case err != nil:
+		return err
+	case errors.Is(results[0].Err, catalog.ErrConflict): // another child has returned it at the same time
+		return errAgain
+	case results[0].Err != nil:
+		r.skip(what, results[0].Err)
+	default:
+		r.resp.Changed = true
+		r.l.n.log.Info("took over a decision that the restored catalog lacked", "child", r.req.GetGroup(), "reason", what)
+	}
+	return nil
+}
+
+func (r *reminder) skip(what string, err error) {
+	r.l.n.log.Warn("decisions since the backup are not taken over; repeat them at headquarters", "child", r.req.GetGroup(),
+		"reason", what, "error", err)
+}
+
+// lostPurge returns the purge that a verified record proves and a restored catalog lacks, with its author; nil: none.
+// What has changed since the restore is a later decision, and stays.
+func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, by string) {
+	saved := ancestorOf(snap.Ancestors(), rec.GetSignature().GetEpoch())
+	held, _ := snap.Get(catalog.RefOf(rec))
+	if saved == nil || rec.GetRevision() <= saved.GetRevision() || held.GetRevision() > saved.GetRevision() || catalog.IsPurge(held) {
+		return nil, ""
+	}
+	u := &catalogv1.Unpublish{Repository: rec.GetRepository(), Tag: rec.GetTag(), Expect: held.GetRevision(), Purge: true,
+		Target: rec.GetTarget()}
+	if catalog.Purges(rec, catalog.PinnedDigest(rec.GetTag())) {
+		return u, rec.GetPublishedBy()
+	}
+	if held == nil {
+		return nil, ""
+	}
+	// The backup may have another image under the tag, which has not leaked.
+	for _, image := range catalog.Content(held) {
+		digest := image.Descriptor.GetDigest()
+		if catalog.Purges(rec, digest) {
+			return u, rec.GetPublishedBy()
+		}
+		pin, _ := snap.Get(catalog.PinRef(rec.GetRepository(), digest))
+		if catalog.Purges(pin, digest) && !slices.ContainsFunc(catalog.Content(rec),
+			func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest }) {
+			return u, pin.GetPublishedBy()
+		}
+	}
+	return nil, ""
+}
+
+// purgedImage returns REPOSITORY@DIGEST if a record is the purge of a pin, and the image is purged in a catalog.
+func purgedImage(snap *catalog.Snapshot, rec *catalogv1.Record) string {
+	if digest := catalog.PinnedDigest(rec.GetTag()); catalog.Purges(rec, digest) && snap.Purged(rec.GetRepository(), digest) {
+		return rec.GetRepository() + "@" + digest
+	}
+	return ""
+}
+
+// lostRevocations returns the revocations of certificates that the next table lacks, or has with an earlier time.
+func lostRevocations(old, next *catalogv1.Access) (lost []*catalogv1.Revocation) {
+	kept := map[string]time.Time{}
+	for _, r := range next.GetRevocations() {
+		kept[r.GetId()] = r.GetAt().AsTime()
+	}
+	for _, r := range old.GetRevocations() {
+		if !catalog.IsTakeover(r) && r.GetAt().AsTime().After(kept[r.GetId()]) {
+			lost = append(lost, r)
+		}
+	}
+	return lost
+}
+
+// lostAccess describes what is lost if one table replaces another.
+func lostAccess(old, next *catalogv1.Access) (lost []string) {
+	rules := func(t *catalogv1.Access) *catalogv1.Access {
+		return &catalogv1.Access{Bindings: t.GetBindings(), Grants: t.GetGrants(), AllowSelfApproval: t.GetAllowSelfApproval()}
+	}
+	if old.GetDecided() && !proto.Equal(rules(old), rules(next)) {
+		lost = append(lost, "its roles and grants, which differ from those of headquarters")
+	}
+	var names []string
+	for _, r := range lostRevocations(old, next) {
+		names = append(names, r.GetId())
+	}
+	if len(names) > 0 {
+		lost = append(lost, "the revocation of "+phrase.List(names, maxNamedLosses))
+	}
+	return lost
+}
+
+// EpochLoss describes what this group loses if it accepts a foreign epoch. An empty epoch means the one that the parent
+// has now. The result is empty if nothing is lost, if the parent does not offer the epoch, or if this member is not
+// the root.
+func (n *Node) EpochLoss(epoch string) string {
+	l, snap := n.leadership.Load(), n.Catalog()
+	if l == nil || l.attach == nil {
+		return ""
+	}
+	l.attach.mu.Lock()
+	foreign, offered := l.attach.foreignEpoch, l.attach.offered
+	l.attach.mu.Unlock()
+	if foreign == "" || foreign == snap.Position().GetEpoch() || epoch != "" && epoch != foreign {
+		return ""
+	}
+	var refs, images, lost []string
+	for rec := range snap.Since(ancestorOf(offered.ancestors, snap.Position().GetEpoch()).GetRevision()) {
+		if !catalog.IsPurge(rec) {
+			refs = append(refs, catalog.RefOf(rec).String())
+		} else if image := purgedImage(snap, rec); image != "" && !slices.Contains(offered.purged, image) {
+			images = append(images, image)
+		}
+	}
+	if len(refs) > 0 {
+		lost = append(lost, fmt.Sprintf("%s (%s)", phrase.Count(len(refs), "record"), phrase.List(refs, maxNamedLosses)))
+	}
+	if len(images) > 0 {
+		lost = append(lost, "the purge of "+phrase.List(images, maxNamedLosses))
+	}
+	if offered.access != nil {
+		lost = append(lost, lostAccess(snap.Access(), offered.access)...)
+	} else if snap.Access() != nil {
+		lost = append(lost, "perhaps roles and revocations, since those of headquarters have not arrived yet")
+	}
+	return strings.Join(lost, "; ")
+}

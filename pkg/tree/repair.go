@@ -1,0 +1,144 @@
+package tree
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+
+	"github.com/hashicorp/raft"
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/files/boltfile"
+	"github.com/fanout-io/fanout/pkg/tree/internal/raftio"
+)
+
+// A server ID stands for one log and the votes that were cast with it. So a member that has lost its log continues under a
+// new ID, and one that has lost only its store keeps the old one. A small file beside the log has what either needs to
+// know then. The configuration is not enough, since it does not list the members that have joined later.
+
+const serversFile = "servers.json"
+
+// ErrLogNeeded means that the raft log is damaged, and that the group can't do without it.
+var ErrLogNeeded = errors.New("the group can't do without this raft log")
+
+// storedServers is the content of serversFile.
+type storedServers struct {
+	ID     raft.ServerID     `json:"id"`
+	Others map[string]string `json:"others,omitempty"` // the raft addresses of the other voters, by site
+	// New is set from the first start until the member has caught up.
+	New bool `json:"new,omitempty"`
+}
+
+// canReplaceLog reports whether the other members or the parent have all that the log had.
+func (s storedServers) canReplaceLog(cfg *Config) bool {
+	switch {
+	case s.New, len(s.Others) > 1:
+		return true
+	case s.ID == "" && cfg.RaftListen != "": // more members may have joined
+		return len(cfg.Members) > 2
+	}
+	return len(s.Others) == 0 && !cfg.headquarters()
+}
+
+// readServers returns the zero value if the file is missing or damaged.
+func readServers(dataDir string) (s storedServers) {
+	if data, err := os.ReadFile(filepath.Join(dataDir, "raft", serversFile)); err != nil || json.Unmarshal(data, &s) != nil {
+		return storedServers{}
+	}
+	return s
+}
+
+// storeServers updates the file. Until this member has caught up, its log may name the voters of long ago.
+func (n *Node) storeServers() error {
+	n.storing.Lock()
+	defer n.storing.Unlock()
+	was := n.stored.Load()
+	now := storedServers{ID: n.id, Others: was.Others, New: was.New}
+	if n.CaughtUp() {
+		now.Others, now.New = map[string]string{}, false
+		for _, s := range n.Servers() {
+			if s.Voter && s.Site != n.cfg.Site {
+				now.Others[s.Site] = s.Addr
+			}
+		}
+	} else if was.ID == "" {
+		if _, err := os.Stat(filepath.Join(n.cfg.DataDir, "raft", "raft.db")); !errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		now.New = true
+	}
+	if now.ID == was.ID && now.New == was.New && maps.Equal(now.Others, was.Others) {
+		return nil
+	}
+	data, err := json.Marshal(now)
+	if err == nil {
+		err = atomicfile.Replace(filepath.Join(n.cfg.DataDir, "raft", serversFile), data, 0o600)
+	}
+	if err == nil {
+		n.stored.Store(&now)
+	}
+	return err
+}
+
+// formerVoters returns the other voters from before the start, until this member has caught up.
+func (n *Node) formerVoters() map[string]string {
+	if n.caughtUp.Load() {
+		return nil
+	}
+	return n.stored.Load().Others
+}
+
+// Repair checks the raft log before New, and returns the incarnation with which the member must run. cfg.Incarnation is the
+// one that it had; "": that is lost. A damaged log is moved aside if the other members or the parent can replace it.
+// Otherwise nothing changes, and the error is ErrLogNeeded.
+func Repair(cfg Config) (incarnation string, err error) {
+	dir, stored := filepath.Join(cfg.DataDir, "raft"), readServers(cfg.DataDir)
+	damage := raftio.Check(dir, func(data []byte) error { return proto.Unmarshal(data, &catalogv1.Command{}) })
+	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	if damage == nil {
+		if damage = boltfile.CheckLastWrite(filepath.Join(dir, "raft.db")); damage != nil && !stored.canReplaceLog(&cfg) {
+			log.Warn("the raft log may lack its last change; repeat the last command that 'fanoutctl audit' lists", "error", damage)
+			damage = nil
+		}
+	}
+	snapshots, _ := os.ReadDir(filepath.Join(dir, "snapshots"))
+	switch missing := errors.Is(damage, fs.ErrNotExist); {
+	case damage == nil && cfg.Incarnation != "":
+		return cfg.Incarnation, nil
+	case damage == nil:
+		return lostIncarnation(cfg.Site, dir, stored.ID), nil
+	case missing && stored.ID == "" && len(snapshots) == 0:
+		return randomID(), nil
+	case !missing && !errors.Is(damage, boltfile.ErrDamaged):
+		return "", damage
+	case !stored.canReplaceLog(&cfg):
+		return "", fmt.Errorf("%w: %w", ErrLogNeeded, damage)
+	}
+	for _, name := range []string{markFile, formerFile, "snapshots", "raft.db"} { // a crash in between leaves it damaged
+		if err := boltfile.MoveAside(filepath.Join(dir, name)); err != nil {
+			return "", err
+		}
+	}
+	log.Warn("the raft log was moved aside, and this agent gets the catalog again", "error", damage)
+	return randomID(), nil
+}
+
+// lostIncarnation returns the incarnation of an intact log, or a new one if that is not certain.
+func lostIncarnation(site, dir string, id raft.ServerID) string {
+	if conf, _ := storedConfiguration(dir); id == "" && len(conf.Servers) == 1 {
+		id = conf.Servers[0].ID
+	}
+	if name, incarnation := splitID(id); name == site {
+		return incarnation
+	}
+	return randomID()
+}
