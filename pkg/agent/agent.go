@@ -42,6 +42,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/expiry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/holds"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/pins"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
@@ -132,7 +133,9 @@ type Agent struct {
 	refs         *refs.Table
 	Names        *naming.Names
 	Checks       *local.Checks
-	registry     *local.Registry         // nil at a witness
+	registry     *local.Registry // nil at a witness
+	embedded     *hostedRegistry
+	supervised   bool                    // a Supervisor runs and closes the embedded registry
 	registryCert func() *tls.Certificate // nil: registry.tls is not configured
 	explainer    *causes.Explainer
 	Events       *telemetry.Events
@@ -148,6 +151,8 @@ type Agent struct {
 	overview         *overview.Overview
 	deliverer        *deliver.Deliverer
 	publisher        *publish.Publisher
+	collection       *holds.Collection
+	countCollection  func(*telemetry.Events, registry.Collection, error)
 	purger           *purge.Purger
 	pins             *pins.Pinner
 	auditor          *audit.Auditor
@@ -178,32 +183,48 @@ type Agent struct {
 }
 
 // New opens the data directory and creates the parts, but starts nothing. Run must follow, or Close if Run is not
-// called.
-func New(cfg *config.Config, opts Options) (*Agent, error) {
-	if err := setup.Check(cfg); err != nil { // first, so that a start refuses nothing that --check accepts
+// called. A Supervisor also repairs the directory, and waits for a disk that fails.
+func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
+	if err := setup.Check(cfg, false); err != nil { // first, so that a start refuses nothing that --check accepts
 		return nil, err
 	}
-	logger := cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)).With("site", cfg.Site, "group", cfg.Group)
-	a := &Agent{
-		Config: cfg, Version: opts.Version, Logger: logger, Metrics: prometheus.NewRegistry(), Tracer: opts.Tracer,
-		opts: opts, env: opts.Env.OrReal(), Counts: telemetry.NewCounts(), queue: queue.NewQueue(), Checks: local.NewChecks(),
-		report: wait.NewNotifier(), reloaded: wait.NewNotifier(), serving: make(chan struct{}),
-	}
-	if err := a.load(); err != nil {
+	a := emptyAgent(cfg, opts)
+	if a.Identity, err = setup.LoadIdentity(cfg, false, a.Logger); err != nil {
 		return nil, err
 	}
-	if err := a.build(); err != nil {
-		return nil, errors.Join(err, a.Close())
+	a.embedded = &hostedRegistry{config: cfg, env: a.env, identity: a.Identity, logger: a.Logger, agent: func() *Agent { return a }}
+	if err := a.open(""); err != nil {
+		return nil, err
 	}
 	return a, nil
 }
 
-// load reads the files that the configuration names, and opens the store.
-func (a *Agent) load() (err error) {
-	cfg := a.Config
-	if a.Identity, err = setup.LoadIdentity(cfg, a.Logger); err != nil {
+func siteLogger(cfg *config.Config, opts Options) *slog.Logger {
+	return cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)).With("site", cfg.Site, "group", cfg.Group)
+}
+
+func emptyAgent(cfg *config.Config, opts Options) *Agent {
+	return &Agent{
+		Config: cfg, Version: opts.Version, Logger: siteLogger(cfg, opts), Metrics: prometheus.NewRegistry(), Tracer: opts.Tracer,
+		opts: opts, env: opts.Env.OrReal(), Counts: telemetry.NewCounts(), queue: queue.NewQueue(), Checks: local.NewChecks(),
+		report: wait.NewNotifier(), reloaded: wait.NewNotifier(), serving: make(chan struct{}),
+	}
+}
+
+// open opens the data directory and creates the parts. incarnation is as in store.Config.
+func (a *Agent) open(incarnation string) error {
+	if err := a.load(incarnation); err != nil {
 		return err
 	}
+	if err := a.build(); err != nil {
+		return errors.Join(err, a.Close())
+	}
+	return nil
+}
+
+// load reads the files that the configuration names, and opens the store.
+func (a *Agent) load(incarnation string) error {
+	cfg := a.Config
 	cert, err := setup.LoadHTTPCert(cfg)
 	if err != nil {
 		return err
@@ -228,7 +249,7 @@ func (a *Agent) load() (err error) {
 	if err := os.MkdirAll(cfg.DataDir, 0o750); err != nil {
 		return fmt.Errorf("making dataDir: %w", err)
 	}
-	a.Store.Store, err = store.Open(store.Config{Dir: filepath.Join(cfg.DataDir, "store"),
+	a.Store.Store, err = store.Open(store.Config{Dir: filepath.Join(cfg.DataDir, "store"), Incarnation: incarnation,
 		SpoolBytes: int64(cfg.Limits.Spool), Logger: a.Logger, NoSync: a.env.NoSync, Fault: a.env.DiskFault})
 	return err
 }
@@ -249,8 +270,8 @@ func (a *Agent) Close() error {
 		a.Login.Close()
 	}
 	var err error
-	if a.Embedded != nil {
-		err = a.Embedded.Close()
+	if !a.supervised {
+		err = a.embedded.close()
 	}
 	if a.Calls != nil {
 		err = errors.Join(err, a.Calls.Close())
@@ -262,7 +283,9 @@ func (a *Agent) Close() error {
 func (a *Agent) Serving() <-chan struct{} { return a.serving }
 
 // Run runs the agent until ctx ends or a part fails for good. It returns nil after a clean stop.
-func (a *Agent) Run(ctx context.Context) error {
+func (a *Agent) Run(ctx context.Context) error { return a.run(ctx, func() {}) }
+
+func (a *Agent) run(ctx context.Context, started func()) error {
 	defer a.Close()
 	listeners, err := a.listen()
 	if err != nil {
@@ -276,7 +299,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.throttle.Hold()
 	g.Go(func() error { a.throttle.Run(gctx); return nil })
 	a.serve(serving, g, listeners)
-	if a.Embedded != nil {
+	if a.Embedded != nil && !a.supervised {
 		g.Go(func() error { return a.Embedded.Run(gctx) })
 	}
 	g.Go(func() error {
@@ -292,6 +315,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 	a.Logger.Info("agent started", "registry", a.explainer.Address, "fabric", a.Config.Fabric.Listen)
 	close(a.serving)
+	started()
 	err = g.Wait()
 	if ctx.Err() != nil && (err == nil || errors.Is(err, context.Canceled)) {
 		return nil

@@ -9,7 +9,9 @@ import (
 
 // Check returns an error if New would refuse a configuration, or if the configuration has faults, which New
 // accepts. It reads the files that the configuration names, but writes nothing and makes no connections.
-func Check(cfg *config.Config) error { return errors.Join(setup.Check(cfg), setup.RefuseFaults(cfg)) }
+func Check(cfg *config.Config) error {
+	return errors.Join(setup.Check(cfg, false), setup.RefuseFaults(cfg))
+}
 
 // CheckData returns an error if the data directory of a new site has the data of another one, with which its group would
 // never get a root. founds says that the site founds a new fabric. It changes nothing there.

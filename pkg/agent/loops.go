@@ -46,6 +46,9 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 		loops = append(loops, a.keeper.Work, a.deliverer.Dates.Run, a.missing.Run, a.history.CountExisting,
 			a.publisher.CheckAnnounced, a.pins.PinPushes)
 	}
+	if auth := a.embedded.access.Auth; auth != nil && auth.Certificate != nil {
+		loops = append(loops, func(ctx context.Context) { a.embedded.keepRoles(ctx, a.member) })
+	}
 	var running sync.WaitGroup
 	for _, run := range loops {
 		running.Go(func() { run(ctx) })

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"io"
@@ -16,6 +17,8 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/identity"
 )
 
 // healthService is gRPC's health service. Its status is that of /readyz, and its service "live" is always serving.
@@ -110,8 +113,7 @@ func (a *Agent) checks() map[string]string {
 		noRoot += ": " + wording.OneLine(why)
 	}
 	if a.Identity != nil {
-		end := a.Identity.NotAfter()
-		check("certificate", time.Now().Before(end), wording.CertificateEnded(end))
+		checks["certificate"] = cmp.Or(certificateProblem(a.Identity), "ok")
 	}
 	check("raft", roster.Root != "", noRoot)
 	if a.Node.Removed() {
@@ -136,6 +138,17 @@ func (a *Agent) checks() map[string]string {
 		check("sweep", swept, why)
 	}
 	return checks
+}
+
+// certificateProblem returns why this site's certificate is not valid now, or "".
+func certificateProblem(id *identity.Source) string {
+	if id == nil {
+		return ""
+	}
+	if end := id.NotAfter(); !time.Now().Before(end) {
+		return wording.CertificateEnded(end)
+	}
+	return diagnose.ClockBehind(id, time.Now())
 }
 
 // hasReported reports whether this site has reported on its replayed catalog. Until then, commands know nothing of it.

@@ -56,6 +56,7 @@ type spec struct {
 	harbor      bool     // with fake: the registry is a Harbor
 	webhooks    bool     // with harbor: it sends webhooks
 	cloudEvents bool     // with webhooks: they are CloudEvents
+	supervised  bool     // it runs as in fanoutd, and the test does not look inside its agent
 	atHome      bool     // it has no host of its own
 	parents     []string // addresses, besides those of the sites that are laid with it
 	timeouts    tree.Timeouts
@@ -269,6 +270,9 @@ func (s *site) start() {
 		cfg := parseConfig(s.t, s.settings)
 		if s.edit != nil {
 			s.edit(cfg, e)
+		}
+		if s.supervised {
+			return NewSupervisor(cfg, opts)
 		}
 		if s.agent, err = New(cfg, opts); err == nil && s.prepare != nil {
 			s.prepare(s.agent)

@@ -9,9 +9,6 @@ import (
 	"net"
 	"path/filepath"
 	"strings"
-	"time"
-
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/install/serving"
@@ -129,31 +126,15 @@ func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Unde
 	return address, err
 }
 
-func (a *Agent) openEmbedded(underway *deliver.Underway) error {
-	access, err := setup.LoadRegistryAccess(a.Config, a.Identity,
-		func() *catalogv1.Access { return a.Node.Catalog().Access() }, a.Logger)
-	if err != nil {
+func (a *Agent) openEmbedded(underway *deliver.Underway) (err error) {
+	if a.Embedded, err = a.embedded.open(); err != nil {
 		return err
 	}
-	a.registryCert = access.Cert
-	setup.RefusePushesUntilReplayed(access.Auth, a.member.CheckReplayed)
-	collection := &holds.Collection{
+	a.registryCert, a.countCollection = a.embedded.access.Cert, holds.CollectionReporter(a.Metrics)
+	a.collection = &holds.Collection{
 		Desired: a.desired, Refs: a.refs, Names: a.Names, Store: a.Store.Store, Checks: a.Checks, Underway: underway.AddDigests,
 	}
-	r, count := a.Config.Registry, holds.CollectionReporter(a.Metrics)
-	a.Embedded, err = registry.NewEmbedded(registry.EmbeddedConfig{
-		TLS: access.TLS, Auth: access.Auth, Env: a.env, Logger: a.Logger,
-		Dir: r.Data, Listen: r.Listen, Collect: r.GC.Interval, Grace: r.GC.Grace, Platforms: a.desired.Platforms,
-		Keep: collection.Keep, Forget: a.Store.ForgetAll, // the store has the registry's names
-		Private:      a.Names.Rules.Name(registry.HeldRepository),
-		KeepPrevious: func() time.Duration { return a.desired.Catalog().HoldTime() },
-		WhyMissing:   func(name, tag string) string { return a.overview.WhyMissing(a.Names, name, tag) },
-		Collected:    func(c registry.Collection, err error) { count(a.Events, c, err) },
-		Notify: func(ctx context.Context, body []byte) error {
-			return a.handleWebhook(ctx, registry.ParseDistribution, body)
-		},
-	})
-	return err
+	return nil
 }
 
 func userAgent(version string) string { return "fanoutd/" + version }

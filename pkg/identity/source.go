@@ -35,6 +35,8 @@ type Files struct {
 	TrustDomain string
 	// Renews means that the certificate renews itself: see Source.Renew. Then one that has ended is accepted, too.
 	Renews bool
+	// AnyTime makes Load accept a certificate that has ended or not begun. Files that change later must be valid.
+	AnyTime bool
 }
 
 // Source is an identity that follows changes of its files.
@@ -81,6 +83,7 @@ func Load(f Files, logger *slog.Logger) (*Source, error) {
 	if _, err := s.reload(); err != nil {
 		return nil, err
 	}
+	s.files.AnyTime = false
 	return s, nil
 }
 
@@ -295,7 +298,10 @@ func load(f Files, now time.Time) (*loaded, error) {
 		return nil, fmt.Errorf("loading identity: certificate %s is of trust domain %q, want %q: %w", f.Cert,
 			tdName, f.TrustDomain, ErrTrustDomain)
 	}
-	if f.Renews {
+	if f.AnyTime && checkTimes(leaf, now) != nil {
+		now = IssuedAt(leaf)
+	}
+	if f.Renews || f.AnyTime {
 		now = beforeEnd(leaf, now)
 	}
 	if err := checkTimes(leaf, now); err != nil {

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
@@ -46,6 +47,8 @@ type Config struct {
 	// CheckpointBytes is how much of a blob is hashed between two checkpoints. 0 means
 	// DefaultCheckpointBytes.
 	CheckpointBytes int64
+	// Incarnation, if set, replaces the stored one.
+	Incarnation string
 	// Logger may be nil.
 	Logger *slog.Logger
 	// Fault is for tests. It is called before each disk operation with its label, and an error replaces the
@@ -113,7 +116,7 @@ func Open(cfg Config) (_ *Store, err error) {
 	if boot == "" {
 		boot = rand.Text() // nothing is known about earlier boots, so each Open counts as a new one
 	}
-	s := &Store{dir: cfg.Dir, disk: disk{fault: cfg.Fault, noSync: cfg.NoSync}}
+	s := &Store{dir: cfg.Dir, incarnation: cfg.Incarnation, disk: disk{fault: cfg.Fault, noSync: cfg.NoSync}}
 	defer func() {
 		if err != nil {
 			s.closeDBs()
@@ -202,13 +205,11 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 				ErrDamaged, path, v, formatVersion)
 		}
 		lastBoot = string(st.Get(keyBoot))
-		if v := st.Get(keyIncarnation); v != nil {
-			s.incarnation = string(v)
-			return nil
+		if s.incarnation = cmp.Or(s.incarnation, string(st.Get(keyIncarnation))); s.incarnation == "" {
+			var b [16]byte
+			rand.Read(b[:]) // never fails: crypto/rand ends the program instead
+			s.incarnation = hex.EncodeToString(b[:])
 		}
-		var b [16]byte
-		rand.Read(b[:]) // never fails: crypto/rand ends the program instead
-		s.incarnation = hex.EncodeToString(b[:])
 		if err := st.Put(keyFormat, []byte(formatVersion)); err != nil {
 			return err
 		}

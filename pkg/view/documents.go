@@ -362,6 +362,8 @@ type AcceptedEpoch struct {
 	Epoch         string `json:"epoch"`
 	Held          string `json:"held"`
 	HeldRevision  uint64 `json:"heldRevision"`
+	// Loses describes what the group had and the accepted catalog lacks.
+	Loses string `json:"loses,omitempty"`
 }
 
 // Certificate is the document of `ca init` and `ca issue`.
@@ -548,7 +550,8 @@ func RestoredOf(r *adminv1.RestoreCatalogResponse) RestoredCatalog {
 
 // AcceptedOf converts a response.
 func AcceptedOf(r *adminv1.AcceptEpochResponse) AcceptedEpoch {
-	return AcceptedEpoch{SchemaVersion: SchemaVersion, Epoch: r.GetEpoch(), Held: r.GetHeld(), HeldRevision: r.GetHeldRevision()}
+	return AcceptedEpoch{SchemaVersion: SchemaVersion, Epoch: r.GetEpoch(), Held: r.GetHeld(), HeldRevision: r.GetHeldRevision(),
+		Loses: r.GetLoses()}
 }
 
 // MemberInfoOf converts a member.

@@ -224,13 +224,15 @@ type ForgottenGroups struct {
 	Sites         []string `json:"sites"`
 	// Rollouts are those that skip one of the groups.
 	Rollouts []string `json:"rollouts"`
+	// Revoked means that the certificates of the sites are revoked.
+	Revoked bool `json:"revoked,omitempty"`
 }
 
 // ForgottenOf converts a response.
 func ForgottenOf(r *adminv1.ForgetGroupResponse, dry bool) ForgottenGroups {
 	return ForgottenGroups{
 		SchemaVersion: SchemaVersion, DryRun: dry, Groups: append([]string{}, r.GetGroups()...),
-		Sites: append([]string{}, r.GetSites()...), Rollouts: append([]string{}, r.GetRollouts()...),
+		Sites: append([]string{}, r.GetSites()...), Rollouts: append([]string{}, r.GetRollouts()...), Revoked: r.GetRevoked(),
 	}
 }
 
@@ -246,6 +248,12 @@ func (f ForgottenGroups) Text(s Style) string {
 	text := fmt.Sprintf("%s: %s with %s\n", verb, list(len(f.Groups), "group", f.Groups), list(len(f.Sites), "site", f.Sites))
 	if len(f.Rollouts) > 0 {
 		text += fmt.Sprintf("%s %s\n", skipped, list(len(f.Rollouts), "rollout", f.Rollouts))
+	}
+	switch {
+	case f.Revoked && f.DryRun:
+		text += "Would revoke the certificates of these sites.\n"
+	case f.Revoked:
+		text += "Revoked the certificates of these sites. To let one return, run: fanoutctl ca unrevoke site SITE --group GROUP\n"
 	}
 	return text
 }

@@ -257,9 +257,13 @@ func (c RestoredCatalog) Text(Style) string {
 	return fmt.Sprintf("restored %s of epoch %s; the catalog continues from revision %s in epoch %s\n", records(c.Records), Clean(c.From), count(c.Revision), Clean(c.Epoch))
 }
 
-// Text returns one line.
+// Text returns the epochs, and what the group loses.
 func (e AcceptedEpoch) Text(Style) string {
-	return fmt.Sprintf("accepted epoch %s; it replaces epoch %s at revision %s\n", Clean(e.Epoch), Clean(cmp.Or(e.Held, "(none)")), count(e.HeldRevision))
+	text := fmt.Sprintf("accepted epoch %s; it replaces epoch %s at revision %s\n", Clean(e.Epoch), Clean(cmp.Or(e.Held, "(none)")), count(e.HeldRevision))
+	if e.Loses != "" {
+		text += "The group loses " + Clean(e.Loses) + ".\nRepeat at headquarters what you still need.\n"
+	}
+	return text
 }
 
 func records(n uint64) string {

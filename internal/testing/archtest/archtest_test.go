@@ -36,7 +36,7 @@ var rank = map[string]int{
 var agentLayers = []string{
 	"replicate/queue site/naming site/desired site/member api/calls api/peers status/faults",
 	"status/causes api/guard api/route setup",
-	"site/refs telemetry",
+	"site/refs site/datadir telemetry",
 	"site/local link/budgets api/issuer",
 	"status replicate/history replicate/source",
 	"retention/holds",
@@ -44,7 +44,7 @@ var agentLayers = []string{
 	"replicate/keeper replicate/sweep status/overview",
 	"status/report status/diagnose replicate/seed",
 	"rollout/promotion retention/pins",
-	"api/admin",
+	"api/admin api/standby",
 	"api/readers",
 }
 

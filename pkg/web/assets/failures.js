@@ -217,6 +217,7 @@ export const failures = [
   ["asked the root to join the group", "已请求根让它加入该组"],
   ["asking the root at %s to join the group: %s", "请求 {0} 处的根让它加入该组：{1}"],
   ["this agent's dataDir has the data of site %s, which was alone in its group: call this site %s again, or stop this agent, move 'raft' and 'store' out of its dataDir, and start it again", "此代理的 dataDir 中是站点 {0} 的数据，该站点曾是其组的唯一成员：请把此站点改回名称 {1}，或停止此代理，把 raft 和 store 移出其 dataDir，再启动它"],
+  ["this member has lost its raft log, and no member that answers has one: start the others, or create the group again", "该成员已丢失 raft 日志，且有应答的成员都没有日志：请启动其他成员，或重新创建该组"],
   ["no member that answers knows the root: a majority of members must be up, and raft.members must have the addresses of those that have moved", "有应答的成员都不知道根：须有多数成员在运行，且 raft.members 须包含已迁移成员的新地址"],
   ["two agents claim to be site %s, at %s and at %s", "两个代理都自称是站点 {0}，地址分别为 {1} 和 {2}"],
   ["two agents claim to lead group %s, %s at %s and %s at %s", "两个代理都自称是组 {0} 的根：{1}（{2}）和 {3}（{4}）"],

@@ -28,12 +28,13 @@ func LoadHTTPCert(cfg *config.Config) (*tls.Certificate, error) {
 }
 
 // LoadIdentity reads this site's certificate and checks that it is for the configured site; nil: TLS is not
-// configured.
-func LoadIdentity(cfg *config.Config, logger *slog.Logger) (*identity.Source, error) {
+// configured. anyTime accepts one that is not valid now.
+func LoadIdentity(cfg *config.Config, anyTime bool, logger *slog.Logger) (*identity.Source, error) {
 	if !cfg.TLS.Enabled() {
 		return nil, nil
 	}
-	files := identity.Files{Cert: cfg.TLS.Cert, Key: cfg.TLS.Key, CA: cfg.TLS.CA, TrustDomain: cfg.TLS.TrustDomain, Renews: cfg.TLS.Renew}
+	files := identity.Files{Cert: cfg.TLS.Cert, Key: cfg.TLS.Key, CA: cfg.TLS.CA, TrustDomain: cfg.TLS.TrustDomain,
+		Renews: cfg.TLS.Renew, AnyTime: anyTime}
 	source, err := identity.Load(files, logger)
 	if err != nil {
 		return nil, fmt.Errorf("loading the identity: %w", err)

@@ -27,7 +27,7 @@ func TestLoadInitialAccess(t *testing.T) {
 	}
 	for name, check := range map[string]func() error{
 		"the start": func() error { _, err := LoadInitialAccess(cfg); return err },
-		"the check": func() error { return Check(cfg) },
+		"the check": func() error { return Check(cfg, false) },
 	} {
 		if err := check(); err == nil || !strings.Contains(err.Error(), "access.initial: ") || !strings.Contains(err.Error(), "boss") {
 			t.Errorf("%s of a wrong role: %v", name, err)

@@ -14,7 +14,6 @@ import (
 	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/hosts"
-	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -35,7 +34,8 @@ type RegistryAccess struct {
 // LoadRegistryAccess reads the certificate and the users of the embedded registry. id may be nil. table returns the
 // roles of users with a certificate.
 func LoadRegistryAccess(
-	cfg *config.Config, id *identity.Source, table func() *catalogv1.Access, log *slog.Logger,
+	cfg *config.Config, id *identity.Source, table func(cs tls.ConnectionState, push bool) (*catalogv1.Access, error),
+	log *slog.Logger,
 ) (a RegistryAccess, err error) {
 	r := cfg.Registry
 	if r.Type != "embedded" {
@@ -75,25 +75,14 @@ func LoadRegistryAccess(
 			if push {
 				action.Verb, action.Repositories = access.Publish, []string{repository}
 			}
-			return access.Check(table(), user, action)
+			roles, err := table(cs, push)
+			if err != nil {
+				return err
+			}
+			return access.Check(roles, user, action)
 		}
 	}
 	return a, checkUsers(r.Auth.Htpasswd)
-}
-
-// RefusePushesUntilReplayed lets nobody push with a user certificate while the roles are not known. Pulls
-// continue, since the registry must serve its images also while the group has no root. auth may be nil.
-func RefusePushesUntilReplayed(auth *registry.EmbeddedAuth, checkReplayed func() error) {
-	if auth == nil || auth.Certificate == nil {
-		return
-	}
-	check := auth.Certificate
-	auth.Certificate = func(cs tls.ConnectionState, repository string, push bool) error {
-		if err := checkReplayed(); push && err != nil {
-			return errors.New(wording.Of(err))
-		}
-		return check(cs, repository, push)
-	}
 }
 
 // openKey is the key in the store of the result of RegistryOpenSince.

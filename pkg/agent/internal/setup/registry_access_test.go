@@ -91,7 +91,7 @@ func TestRegistryAccess_Certificates(t *testing.T) {
 		{identity.ID{User: "bob", Group: "hq/gd"}, roles, "", "needs the role publisher"},
 		{identity.ID{User: "carol"}, roles, "needs the role", "needs the role"},
 	} {
-		a, err := LoadRegistryAccess(cfg, site, func() *catalogv1.Access { return tt.table }, slog.New(slog.DiscardHandler))
+		a, err := LoadRegistryAccess(cfg, site, func(tls.ConnectionState, bool) (*catalogv1.Access, error) { return tt.table, nil }, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -26,6 +26,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/transport/halfopen"
 )
 
@@ -81,7 +82,9 @@ func New(cfg Config) (*Registry, error) {
 		return nil, fmt.Errorf("embedded registry: %w", err)
 	}
 	secret, err := persistentSecret(filepath.Join(cfg.Dir, "http-secret"))
-	if err != nil {
+	if files.IsDiskFault(err) {
+		secret = rand.Text() // uploads and tokens then end with this process
+	} else if err != nil {
 		return nil, fmt.Errorf("embedded registry: %w", err)
 	}
 	e := &Registry{cfg: cfg, ln: cfg.Listener, log: cfg.Logger, secret: secret}
@@ -100,7 +103,7 @@ func New(cfg Config) (*Registry, error) {
 			return nil, fmt.Errorf("users of the embedded registry: %w", err)
 		}
 	}
-	if err := e.garbage.recover(); err != nil {
+	if err := e.garbage.recover(); err != nil && !files.IsDiskFault(err) { // else the next collection does it
 		return nil, fmt.Errorf("embedded registry: %w", err)
 	}
 	if e.ln == nil {

@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
 )
@@ -88,7 +89,8 @@ func (u *usage) guard(next http.Handler) http.Handler {
 		if r.Method == http.MethodPut || r.Method == http.MethodPost || r.Method == http.MethodDelete {
 			defer u.trackWrite()()
 		}
-		if err := u.renewForRequest(r); err != nil {
+		// A disk that can't be written must still serve pulls.
+		if err := u.renewForRequest(r); err != nil && (isPush(r) || !files.IsDiskFault(err)) {
 			var lacks lacksError
 			if errors.As(err, &lacks) {
 				lacks.answer(w)

@@ -5890,7 +5890,9 @@ type ForgetGroupResponse struct {
 	// sites in these groups, sorted by name.
 	Sites []string `protobuf:"bytes,2,rep,name=sites,proto3" json:"sites,omitempty"`
 	// rollouts are the IDs of rollouts that skip one of the groups.
-	Rollouts      []string `protobuf:"bytes,3,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
+	Rollouts []string `protobuf:"bytes,3,rep,name=rollouts,proto3" json:"rollouts,omitempty"`
+	// revoked means that the certificates of the sites are revoked, because headquarters would renew them.
+	Revoked       bool `protobuf:"varint,4,opt,name=revoked,proto3" json:"revoked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5944,6 +5946,13 @@ func (x *ForgetGroupResponse) GetRollouts() []string {
 		return x.Rollouts
 	}
 	return nil
+}
+
+func (x *ForgetGroupResponse) GetRevoked() bool {
+	if x != nil {
+		return x.Revoked
+	}
+	return false
 }
 
 // LeadRequest names the member that should become root.
@@ -6294,7 +6303,10 @@ type AcceptEpochResponse struct {
 	// held is the epoch that was replaced.
 	Held string `protobuf:"bytes,2,opt,name=held,proto3" json:"held,omitempty"`
 	// held_revision is the last revision that the group had of the replaced epoch.
-	HeldRevision  uint64 `protobuf:"varint,3,opt,name=held_revision,json=heldRevision,proto3" json:"held_revision,omitempty"`
+	HeldRevision uint64 `protobuf:"varint,3,opt,name=held_revision,json=heldRevision,proto3" json:"held_revision,omitempty"`
+	// loses describes what the group has and the accepted catalog lacks. Empty: nothing, or the parent does not
+	// offer that epoch now.
+	Loses         string `protobuf:"bytes,4,opt,name=loses,proto3" json:"loses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6348,6 +6360,13 @@ func (x *AcceptEpochResponse) GetHeldRevision() uint64 {
 		return x.HeldRevision
 	}
 	return 0
+}
+
+func (x *AcceptEpochResponse) GetLoses() string {
+	if x != nil {
+		return x.Loses
+	}
+	return ""
 }
 
 // ViewRequest names a site.
@@ -11830,11 +11849,12 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x14RemoveMemberResponse\"C\n" +
 	"\x12ForgetGroupRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x17\n" +
-	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"_\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"y\n" +
 	"\x13ForgetGroupResponse\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\tR\x06groups\x12\x14\n" +
 	"\x05sites\x18\x02 \x03(\tR\x05sites\x12\x1a\n" +
-	"\brollouts\x18\x03 \x03(\tR\brollouts\"!\n" +
+	"\brollouts\x18\x03 \x03(\tR\brollouts\x12\x18\n" +
+	"\arevoked\x18\x04 \x01(\bR\arevoked\"!\n" +
 	"\vLeadRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\"\"\n" +
 	"\fLeadResponse\x12\x12\n" +
@@ -11850,11 +11870,12 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
 	"\arecords\x18\x04 \x01(\x04R\arecords\"*\n" +
 	"\x12AcceptEpochRequest\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"d\n" +
+	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"z\n" +
 	"\x13AcceptEpochResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\tR\x05epoch\x12\x12\n" +
 	"\x04held\x18\x02 \x01(\tR\x04held\x12#\n" +
-	"\rheld_revision\x18\x03 \x01(\x04R\fheldRevision\"S\n" +
+	"\rheld_revision\x18\x03 \x01(\x04R\fheldRevision\x12\x14\n" +
+	"\x05loses\x18\x04 \x01(\tR\x05loses\"S\n" +
 	"\vViewRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x120\n" +
 	"\x06within\x18\x02 \x03(\v2\x18.fanout.catalog.v1.ScopeR\x06within\"\xe4\x01\n" +

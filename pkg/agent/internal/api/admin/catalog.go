@@ -165,6 +165,7 @@ func (s *CatalogHandlers) AcceptEpoch(
 	}
 	return route.AtRoot(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.AcceptEpoch,
 		func(ctx context.Context) (*adminv1.AcceptEpochResponse, error) {
+			loses := s.Node.EpochLoss(req.GetEpoch())
 			epoch, held, err := s.Node.AcceptEpoch(ctx, actor, req.GetEpoch())
 			if err != nil {
 				return nil, catalogStatus(err)
@@ -173,7 +174,7 @@ func (s *CatalogHandlers) AcceptEpoch(
 				fmt.Sprintf("%s accepted epoch %s in place of epoch %s, which was held up to revision %d", actor, epoch,
 					held.GetEpoch(), held.GetRevision()))
 			return &adminv1.AcceptEpochResponse{Epoch: epoch, Held: held.GetEpoch(),
-				HeldRevision: held.GetRevision()}, nil
+				HeldRevision: held.GetRevision(), Loses: loses}, nil
 		})
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/identity"
 )
 
 // ForgetGroup implements adminv1.AdminServiceServer.
@@ -49,10 +50,12 @@ func (s *GroupHandlers) forgetGroup(
 ) (*adminv1.ForgetGroupResponse, error) {
 	group := strings.TrimSuffix(req.GetGroup(), "/")
 	resp := &adminv1.ForgetGroupResponse{}
+	var sites []identity.ID
 	for _, g := range s.Node.Subtree(group) {
 		resp.Groups = append(resp.Groups, g.GetPath())
 		for _, m := range g.GetSites() {
 			resp.Sites = append(resp.Sites, m.GetSite())
+			sites = append(sites, identity.ID{Group: g.GetPath(), Site: m.GetSite()})
 		}
 	}
 	slices.Sort(resp.GetSites())
@@ -72,6 +75,8 @@ func (s *GroupHandlers) forgetGroup(
 			resp.Rollouts = append(resp.Rollouts, skip.GetId())
 		}
 	}
+	// Headquarters renews the certificates of a group that it does not know, since it may have joined only now.
+	resp.Revoked = s.Config.Headquarters() && s.Node.Catalog().Access().GetAuthority() != nil
 	if req.GetDryRun() {
 		return resp, nil
 	}
@@ -80,6 +85,11 @@ func (s *GroupHandlers) forgetGroup(
 			&adminv1.ForgetGroupRequest{Group: group})
 		if code := status.Code(err); code != codes.OK && code != codes.NotFound {
 			return nil, status.Errorf(code, "%s, between here and %s: %s", t.Group, group, wording.Of(err))
+		}
+	}
+	if resp.GetRevoked() { // while the sites are still known, so that the command can be repeated
+		if err := s.revokeSites(ctx, sites, actor); err != nil {
+			return nil, err
 		}
 	}
 	for _, skip := range skips {
@@ -95,6 +105,20 @@ func (s *GroupHandlers) forgetGroup(
 	s.Events.Normal("GroupForgotten", "", fmt.Sprintf("%s, with %s, by %s", strings.Join(resp.GetGroups(),
 		", "), phrase.Count(len(resp.GetSites()), "site"), actor))
 	return resp, nil
+}
+
+// revokeSites revokes the certificates that some sites have now.
+func (s *GroupHandlers) revokeSites(ctx context.Context, sites []identity.ID, actor string) error {
+	if err := s.mayRevoke(ctx); err != nil {
+		return err
+	}
+	for _, id := range sites {
+		if err := s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
+			SetRevocation: &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}}}}); err != nil {
+			return changeStatus(err)
+		}
+	}
+	return nil
 }
 
 // skipsFor returns the changes that make all rollouts skip some groups, as far as they still wait for them.

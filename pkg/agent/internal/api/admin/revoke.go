@@ -36,11 +36,8 @@ func (s *AccessHandlers) revoke(
 		return nil, status.Errorf(codes.FailedPrecondition, "%s leads headquarters, and all sites would refuse it; let another "+
 			"member lead first, with 'fanoutctl member lead'", id.Site)
 	}
-	// A revocation changes the table, and one with only grants is administered by the person who last changed it.
-	if faults.GrantsOnly(s.Node.Catalog().Access()) != nil {
-		if err := guard.Allow(ctx, access.Action{Verb: access.Administer, Group: s.Config.Group}); err != nil {
-			return nil, err
-		}
+	if err := s.mayRevoke(ctx); err != nil {
+		return nil, err
 	}
 	unchanged, err := s.Node.ChangeOrReason(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
 		SetRevocation: &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}, Undo: req.GetUndo()}}})
@@ -55,6 +52,15 @@ func (s *AccessHandlers) revoke(
 		s.Events.Warning("CertificateRevoked", "", fmt.Sprintf("%s, by %s", id, actor))
 	}
 	return &adminv1.RevokeResponse{Id: id.String()}, nil
+}
+
+// mayRevoke returns an error if a revocation would make the caller an admin. It changes the table, and one with only
+// grants is administered by the person who last changed it.
+func (s *Base) mayRevoke(ctx context.Context) error {
+	if faults.GrantsOnly(s.Node.Catalog().Access()) == nil {
+		return nil
+	}
+	return guard.Allow(ctx, access.Action{Verb: access.Administer, Group: s.Config.Group})
 }
 
 // owner returns whose certificates a request is about.

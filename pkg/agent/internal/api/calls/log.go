@@ -11,6 +11,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"os"
@@ -222,13 +223,16 @@ func (l *Log) read(name string, add func(Call)) error {
 		return err
 	}
 	defer f.Close()
-	lines := bufio.NewScanner(f)
-	lines.Buffer(nil, 2*maxLine+maxSubjects*512)
-	for lines.Scan() {
+	for lines := bufio.NewReaderSize(f, 2*maxLine+maxSubjects*512); ; {
+		line, _, err := lines.ReadLine() // a longer line is damaged, and comes in parts
+		if err == io.EOF {
+			return nil
+		} else if err != nil {
+			return err
+		}
 		var c Call
-		if json.Unmarshal(lines.Bytes(), &c) == nil && c.ID > 0 {
+		if json.Unmarshal(line, &c) == nil && c.ID > 0 {
 			add(c)
 		}
 	}
-	return lines.Err()
 }

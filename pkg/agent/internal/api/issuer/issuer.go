@@ -292,7 +292,7 @@ func (i *Service) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.
 		}
 		if table := i.Node.Catalog().Access(); revokes(table, id, identity.IssuedAt(chain[0])) {
 			return nil, status.Errorf(codes.PermissionDenied, "%s was revoked by %s; let it join again with a new token, or undo "+
-				"it with 'fanoutctl ca unrevoke site %s'", id.Site, revocationOf(table, id).GetBy(), id.Site)
+				"it with 'fanoutctl ca unrevoke site %s --group %s'", id.Site, revocationOf(table, id).GetBy(), id.Site, id.Group)
 		}
 		named := hosts.Of(chain[0]) // the authority has given them to this site
 		issued, err := i.issue(a, id, named, chain[0].PublicKey, i.Config.Authority.Lifetime)

@@ -6,11 +6,16 @@ import (
 	"fmt"
 
 	"github.com/fanout-io/fanout/pkg/identity"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // Refuse returns an error if a certificate was revoked.
 func (i *Issuer) Refuse(id identity.ID, cert *x509.Certificate) error {
-	table := i.Node.Catalog().Access()
+	return CheckRevoked(i.Node.Catalog().Access(), id, cert)
+}
+
+// CheckRevoked returns an error if a table has revoked a certificate.
+func CheckRevoked(table *catalogv1.Access, id identity.ID, cert *x509.Certificate) error {
 	if revokes(table, id, identity.IssuedAt(cert)) {
 		return fmt.Errorf("its certificate was revoked by %s", revocationOf(table, id).GetBy())
 	}
@@ -21,9 +26,9 @@ func (i *Issuer) Refuse(id identity.ID, cert *x509.Certificate) error {
 func (i *Issuer) WatchRevocations(ctx context.Context) {
 	changed, stop := i.Node.Watch()
 	defer stop()
-	var known uint64
+	var known *catalogv1.Access // the versions of two epochs can be equal
 	for {
-		if now := i.Node.Catalog().Access().GetVersion(); now != known {
+		if now := i.Node.Catalog().Access(); now != known {
 			known = now
 			i.Identity.Recheck()
 		}

@@ -40,7 +40,7 @@ type Collection struct {
 func (c *Collection) Keep(repo string) (map[string]bool, error) {
 	repo, _ = c.Names.CatalogName(repo)
 	snap := c.Desired.Catalog()
-	if !c.Checks.State().Swept() || snap.Resyncing() != "" {
+	if !c.Checks.State().Swept() || snap.Resyncing() != "" || snap.Position().GetEpoch() == "" {
 		return nil, errNotSwept
 	}
 	keep := map[string]bool{}

@@ -43,6 +43,19 @@ func (m *Member) CheckReplayed() error {
 		m.config.Site, m.config.Group, m.config.Fabric.Socket)
 }
 
+// CheckRoles returns the error for a user's request while the roles and revocations are not known. A group without data
+// gets them from its parent, before the first record.
+func (m *Member) CheckRoles() error {
+	if err := m.CheckReplayed(); err != nil || m.config.Headquarters() || !m.config.TLS.Enabled() {
+		return err
+	}
+	if snap := m.Catalog(); snap.Access() != nil || snap.Position().GetEpoch() != "" || snap.Resyncing() != "" {
+		return nil
+	}
+	return status.Errorf(codes.Unavailable, "the agent of %s has not received the roles of users from its parent yet: "+
+		"try again, or run 'fanoutctl doctor --server unix:%s' on its machine", m.config.Site, m.config.Fabric.Socket)
+}
+
 // HasCatalog is Replayed, but headquarters also needs its settings: they say what may be published. Once true, it
 // stays true.
 func (m *Member) HasCatalog() bool {

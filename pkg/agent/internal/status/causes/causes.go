@@ -14,6 +14,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
@@ -293,7 +294,7 @@ var All = []Cause{
 	{"spool-full", of(store.ErrNoSpace),
 		"the spool is full of content that is in use",
 		"raise limits.spool of {site}, and restart its agent"},
-	{"disk-error", either(as[*fs.PathError], of(store.ErrDamaged)),
+	{"disk-error", either(as[*fs.PathError], files.IsDiskFault, of(store.ErrDamaged)),
 		"the disk of the agent fails",
 		"check the disk of {disk}"},
 

@@ -311,3 +311,9 @@ func OtherHistory(group string) *treev1.Trouble {
 		group+" has the catalog of another history, so it is not known here what its sites show",
 		"if this is the right headquarters, run fanoutctl epoch accept at an agent of "+group+"; see docs/operations.md")
 }
+
+// LogNeeded is the problem of a member whose raft log is damaged, and can't be had again.
+func LogNeeded(site string) *treev1.Trouble {
+	return New("raft-log", "the raft log of "+site+" is damaged, and its group can't do without it",
+		"create the group again, as docs/operations.md describes under 'Damaged files'")
+}

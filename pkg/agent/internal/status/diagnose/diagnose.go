@@ -159,7 +159,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 		}
 	}
 	if d.Config.Headquarters() {
-		checks = append(append(checks, d.checkAllowed()), d.checkUnused()...)
+		checks = append(append(checks, d.checkBackup(time.Now()), d.checkAllowed()), d.checkUnused()...)
 	}
 	checks = append(checks, d.checkPullsBelow()...)
 	return d.withFaults(append(checks, d.CheckWebhooksBelow()...))

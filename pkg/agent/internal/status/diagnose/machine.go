@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/identity"
 )
 
 // certificateWarning is how long before its end a certificate is reported, unless its whole lifetime is short.
@@ -92,6 +93,9 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 		if t.Renew {
 			own = judgeRenewal("certificate", d.Issuer.Problem(), d.Identity.NotAfter(), now)
 		}
+		if why := ClockBehind(d.Identity, now); why != "" {
+			own = Fail("certificate", why, "synchronise the clock of this machine with NTP")
+		}
 		if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
 			own = Fail("certificate", err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site))
 		}
@@ -104,6 +108,15 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 		out = append(out, checkCertificate("registry.tls certificate", t.Cert, now))
 	}
 	return out
+}
+
+// ClockBehind returns a sentence if the certificate of a site has not begun at a time, and otherwise "".
+func ClockBehind(id *identity.Source, now time.Time) string {
+	if begins := id.Certificate().Leaf.NotBefore; now.Before(begins) {
+		return fmt.Sprintf("the clock of this machine shows %s, and the certificate begins at %s",
+			now.UTC().Format(time.RFC3339), begins.UTC().Format(time.RFC3339))
+	}
+	return ""
 }
 
 // checkCertificate checks the first certificate in a file. If the file has several authorities, it checks the one that is
@@ -158,7 +171,8 @@ func (d *Doctor) checkDisk() Check {
 	const name = "disk"
 	dir := d.Config.DataDir
 	if err := d.Node.DiskTrouble(); err != nil {
-		return Fail(name, "the raft log can't be written: "+d.Explainer.Summarize(err), "free space on the disk of "+dir)
+		t := d.Explainer.ExplainWithError(err)
+		return Fail(name, "the raft log can't be written: "+t.GetSummary(), t.GetMend()).with(err)
 	}
 	left, known := local.FreeSpace(d.Env, dir)
 	if !known {

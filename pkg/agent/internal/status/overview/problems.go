@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -59,7 +60,7 @@ func (o *Overview) Away(h *treev1.SiteHealth) *treev1.Trouble {
 	return UnreachableSite(h)
 }
 
-// Refused returns why the others refuse a site, though its agent may run; nil: no reason is known.
+// Refused returns why a site takes no part, though its agent may run; nil: no reason is known.
 func (o *Overview) Refused(site string) *treev1.Trouble {
 	h := o.Node.SiteHealth(site)
 	if h == nil { // only the root knows more
@@ -72,7 +73,7 @@ func (o *Overview) Refused(site string) *treev1.Trouble {
 // a new certificate.
 const revocationTakes = time.Minute
 
-// refused is Refused for a site that does not answer, by what is known of its certificate.
+// refused is Refused for a site that does not answer, by what is known of its certificate and its machine.
 func refused(h *treev1.SiteHealth, table *catalogv1.Access, now time.Time) *treev1.Trouble {
 	site := h.GetSite()
 	for _, r := range table.GetRevocations() {
@@ -88,7 +89,7 @@ func refused(h *treev1.SiteHealth, table *catalogv1.Access, now time.Time) *tree
 			fmt.Sprintf("issue a new certificate for %s, and put it into the file of tls.cert there; then start its agent if "+
 				"it does not run", site))
 	}
-	return nil
+	return proto.CloneOf(h.GetDown())
 }
 
 // FixRevoked returns what brings back a site whose certificate was revoked.

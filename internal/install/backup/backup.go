@@ -1,0 +1,123 @@
+// Package backup writes the archive from which headquarters is restored on a new machine, and notes when that was done.
+package backup
+
+import (
+	"archive/tar"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+const (
+	// catalogFile is the name of the catalog in the archive. It lies beside the configuration.
+	catalogFile = "catalog.saved"
+	// noteFile is written to the agent's data directory after each backup.
+	noteFile = "last-backup"
+)
+
+// Contents lists what belongs into an archive. All paths are absolute.
+type Contents struct {
+	Config *config.Config
+	// Files are the configuration and the files that it names. No directory is copied, since root.key may be in it.
+	Files []string
+	// Catalog is the path to which the catalog is unpacked.
+	Catalog string
+}
+
+// List reads the configuration of an agent. lookup returns the value of an environment variable.
+func List(file string, lookup func(string) (string, bool)) (*Contents, error) {
+	text, err := files.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	cfg, err := config.Parse(file, text, lookup)
+	if err != nil {
+		return nil, err
+	}
+	names := []string{file, cfg.Trust.Root, cfg.Trust.Key, cfg.Access.Initial, cfg.OIDC.ClientSecretFile, cfg.OIDC.CAFile}
+	// Check visits all other files. The faults that it finds stop neither an agent nor its backup.
+	_, _ = config.Check(file, text, lookup, func(name string) error { names = append(names, name); return nil })
+	if dir := cfg.Authority.Dir; dir != "" {
+		names = append(names, filepath.Join(dir, identity.CACertFile), filepath.Join(dir, identity.CAKeyFile))
+		// The second one is left by an interrupted rotation.
+		for _, name := range []string{identity.RetiredFile, identity.CAKeyFile + ".next"} {
+			if _, err := os.Stat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {
+				names = append(names, filepath.Join(dir, name))
+			}
+		}
+	}
+	c := &Contents{Config: cfg}
+	for _, name := range names {
+		if err := files.Abs(&name); err != nil {
+			return nil, err
+		}
+		if name != "" && !slices.Contains(c.Files, name) {
+			c.Files = append(c.Files, name)
+		}
+	}
+	c.Catalog = filepath.Join(filepath.Dir(c.Files[0]), catalogFile)
+	return c, nil
+}
+
+// Write writes the files, and the catalog in the file saved, as a tar archive that is unpacked in the root directory.
+func (c *Contents) Write(w io.Writer, saved string) error {
+	archive := tar.NewWriter(w)
+	for _, name := range c.Files {
+		if err := add(archive, name, name); err != nil {
+			return fmt.Errorf("saving a file that the configuration names: %w", err)
+		}
+	}
+	if err := add(archive, saved, c.Catalog); err != nil {
+		return fmt.Errorf("saving the catalog: %w", err)
+	}
+	return archive.Close()
+}
+
+// add adds a file with its mode, its owner and its exact time, which decides which of two authorities is newer.
+func add(archive *tar.Writer, file, as string) error {
+	f, err := os.Open(file)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	header, err := tar.FileInfoHeader(info, "")
+	if err != nil {
+		return err
+	}
+	header.Name, header.Format = strings.TrimPrefix(filepath.ToSlash(as), "/"), tar.FormatPAX
+	if err := archive.WriteHeader(header); err != nil {
+		return err
+	}
+	_, err = io.Copy(archive, f)
+	return err
+}
+
+// NotePath returns the file that says when the last backup was made.
+func NotePath(dataDir string) string { return filepath.Join(dataDir, noteFile) }
+
+// Note notes that a backup was made now.
+func Note(dataDir string) error { return atomicfile.Replace(NotePath(dataDir), nil, 0o600) }
+
+// Last returns when the last backup was made; zero if none is known.
+func Last(dataDir string) time.Time {
+	info, err := os.Stat(NotePath(dataDir))
+	if err != nil {
+		return time.Time{}
+	}
+	return info.ModTime()
+}

@@ -1,0 +1,174 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"math"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// rolesFile in registry.data has the last known roles and revocations, for the time in which the agent does not know them.
+const rolesFile = "roles.json"
+
+var errNoAgent = errors.New("the agent of this registry is not running")
+
+// hostedRegistry connects the embedded registry with the agent that runs now. Without one it serves what it has, and
+// collects no garbage.
+type hostedRegistry struct {
+	config   *config.Config
+	env      *env.Env
+	identity *identity.Source // nil without TLS
+	logger   *slog.Logger
+	agent    func() *Agent // returns nil while none runs
+
+	lastRoles atomic.Pointer[catalogv1.Access] // nil: they were never known
+
+	mu       sync.Mutex
+	registry *registry.Embedded
+	access   setup.RegistryAccess
+}
+
+// open creates the registry, unless it exists.
+func (e *hostedRegistry) open() (_ *registry.Embedded, err error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.registry != nil {
+		return e.registry, nil
+	}
+	if e.access, err = setup.LoadRegistryAccess(e.config, e.identity, e.rolesFor, e.logger); err != nil {
+		return nil, err
+	}
+	r, roles := e.config.Registry, &catalogv1.Access{}
+	if data, err := os.ReadFile(filepath.Join(r.Data, rolesFile)); err == nil && protojson.Unmarshal(data, roles) == nil {
+		e.lastRoles.Store(roles)
+	}
+	platforms, err := registry.ParsePlatforms(e.config.Subscribe.Platforms)
+	if err != nil {
+		return nil, err
+	}
+	c := registry.EmbeddedConfig{
+		TLS: e.access.TLS, Auth: e.access.Auth, Env: e.env, Logger: e.logger,
+		Dir: r.Data, Listen: r.Listen, Collect: r.GC.Interval, Grace: r.GC.Grace, Platforms: platforms,
+		Private: naming.RenameRules(r.Names.List()).Name(registry.HeldRepository),
+	}
+	e.connect(&c)
+	e.registry, err = registry.NewEmbedded(c)
+	return e.registry, err
+}
+
+// connect adds the functions with which the registry calls the agent.
+func (e *hostedRegistry) connect(c *registry.EmbeddedConfig) {
+	c.Keep = func(repo string) (map[string]bool, error) {
+		if a := e.agent(); a != nil {
+			return a.collection.Keep(repo)
+		}
+		return nil, errNoAgent
+	}
+	c.Forget = func(repo string, digests ...string) error {
+		if a := e.agent(); a != nil {
+			return a.Store.ForgetAll(repo, digests...) // the store has the registry's names
+		}
+		return errNoAgent
+	}
+	c.KeepPrevious = func() time.Duration {
+		if a := e.agent(); a != nil {
+			return a.desired.Catalog().HoldTime()
+		}
+		return math.MaxInt64
+	}
+	c.WhyMissing = func(name, tag string) string {
+		if a := e.agent(); a != nil {
+			return a.overview.WhyMissing(a.Names, name, tag)
+		}
+		return errNoAgent.Error()
+	}
+	c.Collected = func(c registry.Collection, err error) {
+		if a := e.agent(); a != nil {
+			a.countCollection(a.Events, c, err)
+		}
+	}
+	c.Notify = func(ctx context.Context, body []byte) error {
+		for {
+			if a := e.agent(); a != nil {
+				return a.handleWebhook(ctx, registry.ParseDistribution, body)
+			}
+			if err := wait.For(ctx, 100*time.Millisecond); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+func (e *hostedRegistry) close() error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.registry == nil {
+		return nil
+	}
+	return e.registry.Close()
+}
+
+// rolesFor returns the table that decides about a user with a certificate. For a pull, the last known one is enough.
+func (e *hostedRegistry) rolesFor(cs tls.ConnectionState, push bool) (*catalogv1.Access, error) {
+	unknown := errNoAgent
+	if a := e.agent(); a != nil {
+		if unknown = a.member.CheckRoles(); unknown == nil {
+			return a.Node.Catalog().Access(), nil
+		}
+	}
+	table := e.lastRoles.Load()
+	if push || table == nil {
+		return nil, errors.New(wording.Of(unknown))
+	}
+	id, err := identity.ConnID(cs)
+	return table, cmp.Or(err, issuer.CheckRevoked(table, id, cs.PeerCertificates[0]))
+}
+
+// keepRoles stores the roles that a member knows, until ctx ends.
+func (e *hostedRegistry) keepRoles(ctx context.Context, m *member.Member) {
+	changed, stop := m.Watch()
+	defer stop()
+	path, none, stored := filepath.Join(e.config.Registry.Data, rolesFile), &catalogv1.Access{}, e.lastRoles.Load()
+	for {
+		var again <-chan time.Time
+		known := m.CheckRoles() == nil
+		if table := cmp.Or(m.Catalog().Access(), none); known && !proto.Equal(table, stored) {
+			e.lastRoles.Store(table)
+			data, err := protojson.Marshal(table)
+			if stored = table; err != nil || atomicfile.Replace(path, data, 0o600) != nil {
+				stored, _ = nil, os.Remove(path) // the old file may admit somebody who is revoked now
+				again = time.After(time.Minute)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		case <-again:
+		}
+	}
+}

@@ -1,0 +1,40 @@
+package agent
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// TestForget_EndsRenewal: headquarters knows neither a forgotten site nor one that has never attached. Only the second
+// one renews its expired certificate.
+func TestForget_EndsRenewal(t *testing.T) { inWorld(t, testForgetEndsRenewal) }
+
+func testForgetEndsRenewal(t *testing.T) {
+	f := newIssuing(t, time.Minute)
+	shop := f.join("hq/shop", "shop")
+	file, err := f.token("hq/late", "late", time.Hour).Enroll(t.Context())
+	must(t, err)
+	time.Sleep(10 * time.Second)
+	shop.stop()
+	time.Sleep(2 * f.life)
+	for revocations, dry := range []bool{true, false} {
+		r, err := f.hq.admin.ForgetGroup(t.Context(), &adminv1.ForgetGroupRequest{Group: "hq/shop", DryRun: dry})
+		if got := f.hq.Node.Catalog().Access().GetRevocations(); err != nil || !r.GetRevoked() || len(got) != revocations {
+			t.Fatalf("dry run %t: %v, %v, %v", dry, r, err, got)
+		}
+	}
+	late := &joined{t: t, file: file}
+	late.start()
+	late.attached()
+	shop.start()
+	time.Sleep(f.life)
+	if _, back := f.hq.Node.Catalog().Group("hq/shop"); back || !strings.Contains(shop.doctor.Issuer.Problem(), "unrevoke site shop --group hq/shop") {
+		t.Fatalf("the shop is back: %t; it says %q", back, shop.doctor.Issuer.Problem())
+	}
+	_, err = f.hq.admin.Revoke(t.Context(), &adminv1.RevokeRequest{Group: "hq/shop", Site: "shop", Undo: true})
+	must(t, err)
+	shop.attached()
+}

@@ -1,0 +1,66 @@
+package standby
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+const (
+	// reportPoll is the time between two checks for a problem, and the first pause after a report that has failed.
+	reportPoll = 2 * time.Second
+	// reportAgain is the longest pause. A report is repeated, since a new root does not know it.
+	reportAgain = 5 * time.Minute
+	// reportTimeout bounds one call.
+	reportTimeout = 20 * time.Second
+)
+
+// Reporter tells other agents why this one takes no part in its group. It needs no disk.
+type Reporter struct {
+	Config   *config.Config
+	Env      *env.Env
+	Identity *identity.Source // nil without TLS
+	// Problem returns nil if there is none. members are the fabric addresses of the other members, if they are known.
+	Problem func() (_ *treev1.Trouble, members []string)
+}
+
+// Run reports until ctx ends.
+func (r *Reporter) Run(ctx context.Context) {
+	parents := slices.Concat(r.Config.Fabric.Parents, r.Config.Fabric.FallbackParents)
+	var last time.Time
+	for pause := time.Duration(0); wait.Sleep(ctx, reportPoll); {
+		switch t, members := r.Problem(); {
+		case t == nil:
+			pause = 0
+		case time.Since(last) < pause:
+		case r.tell(ctx, t, members) || r.tell(ctx, t, parents) && len(members) == 0: // its own root overwrites what a parent knows
+			last, pause = time.Now(), reportAgain
+		default:
+			last, pause = time.Now(), min(max(2*pause, reportPoll), reportAgain)
+		}
+	}
+}
+
+// tell reports whether one of some agents has accepted a report.
+func (r *Reporter) tell(ctx context.Context, t *treev1.Trouble, addrs []string) bool {
+	conns := peers.NewPeers(r.Env, r.Identity, r.Config.Group, nil, nil)
+	defer conns.Close()
+	return slices.ContainsFunc(addrs, func(addr string) bool {
+		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+		defer cancel()
+		conn, err := conns.Conn(ctx, addr)
+		if err == nil {
+			_, err = treev1.NewTreeServiceClient(conn).ReportDown(ctx,
+				&treev1.ReportDownRequest{Group: r.Config.Group, Site: r.Config.Site, Problem: t})
+		}
+		return err == nil
+	})
+}

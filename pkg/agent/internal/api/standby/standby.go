@@ -1,0 +1,105 @@
+// Package standby speaks for an agent that waits for its disk: to people on its machine, and to other agents.
+package standby
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+// Explain returns what a problem of the machine means, and what a person does about it.
+func Explain(cfg *config.Config, err error) *treev1.Trouble {
+	if !errors.Is(err, tree.ErrLogNeeded) {
+		return (&causes.Explainer{Config: cfg, Names: &naming.Names{}, Missing: causes.NewMissing()}).ExplainWithError(err)
+	}
+	t := causes.LogNeeded(cfg.Site)
+	t.Error = wording.Error(err)
+	return t
+}
+
+// Server answers in place of the agent.
+type Server struct {
+	adminv1.UnimplementedAdminServiceServer
+	Config *config.Config
+	// Problem returns why the agent waits.
+	Problem func() *treev1.Trouble
+}
+
+func (s *Server) reason() string {
+	t := s.Problem()
+	return fmt.Sprintf("%s (%s); %s", t.GetSummary(), t.GetError(), t.GetMend())
+}
+
+// Start serves until stop is called. socket may be nil, since a disk that can't be written has none.
+func (s *Server) Start(web, socket net.Listener) (stop func()) {
+	var serving sync.WaitGroup
+	pages := &http.Server{Handler: guard.OnlyHosts(s.Config.HTTP, s), ReadTimeout: 10 * time.Second,
+		ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)}
+	serving.Go(func() { _ = pages.Serve(web) })
+	refuse := func() error {
+		code := codes.Unavailable
+		if s.Problem().GetCause() == causes.LogNeeded("").GetCause() { // it is of no use to try again
+			code = codes.FailedPrecondition
+		}
+		return status.Errorf(code, "the agent of %s can't start: %s", s.Config.Site, s.reason())
+	}
+	calls := grpc.NewServer(
+		grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error { return refuse() }),
+		grpc.UnaryInterceptor(func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
+			return nil, refuse()
+		}),
+		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+			if info.FullMethod != adminv1.AdminService_Doctor_FullMethodName {
+				return refuse()
+			}
+			return next(srv, ss)
+		}))
+	adminv1.RegisterAdminServiceServer(calls, s)
+	if socket != nil {
+		serving.Go(func() { _ = calls.Serve(socket) })
+	}
+	return func() { _ = pages.Close(); calls.Stop(); serving.Wait() }
+}
+
+// ServeHTTP reports that the agent is alive, since a restart would not help, and that it is not ready.
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	switch {
+	case r.URL.Path == "/healthz":
+		_, _ = io.WriteString(w, "ok\n")
+	case r.URL.Path == "/readyz" && r.URL.Query().Has("verbose"):
+		w.Header().Set("Content-Type", "application/json")
+		w.WriteHeader(http.StatusServiceUnavailable)
+		_ = json.NewEncoder(w).Encode(map[string]string{"disk": s.reason()})
+	default:
+		http.Error(w, "the agent can't start: "+s.Problem().GetSummary(), http.StatusServiceUnavailable)
+	}
+}
+
+// Doctor implements adminv1.AdminServiceServer.
+func (s *Server) Doctor(_ *adminv1.DoctorRequest, stream grpc.ServerStreamingServer[adminv1.DoctorResponse]) error {
+	t := s.Problem()
+	check := diagnose.Fail("disk", fmt.Sprintf("the agent can't start: %s (%s)", t.GetSummary(), t.GetError()), t.GetMend())
+	return stream.Send(&adminv1.DoctorResponse{Site: s.Config.Site, Group: s.Config.Group, Checks: []*adminv1.Check{check.Message()}})
+}

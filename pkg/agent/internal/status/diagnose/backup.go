@@ -1,0 +1,39 @@
+package diagnose
+
+import (
+	"time"
+
+	"github.com/fanout-io/fanout/internal/install/backup"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+)
+
+// backupAge is how long headquarters may go without a backup.
+const backupAge = 7 * 24 * time.Hour
+
+// checkBackup checks the age of the last backup on this machine of headquarters.
+func (d *Doctor) checkBackup(now time.Time) Check {
+	snap, due := d.Node.Catalog(), false
+	for oldest := range snap.Since(0) {
+		// Of several members, another one may make the backups.
+		due = len(snap.Members()) == 1 && now.Sub(oldest.GetPublishedAt().AsTime()) > backupAge
+		break
+	}
+	return judgeBackup(d.Config.DataDir, due, now)
+}
+
+// judgeBackup is checkBackup for a data directory. due means that there should be a backup by now.
+func judgeBackup(dataDir string, due bool, now time.Time) Check {
+	const name, fix = "backup", "run fanoutctl backup FILE on this machine every day, or: systemctl enable --now fanout-backup.timer"
+	last := backup.Last(dataDir)
+	hours := int(max(now.Sub(last), 0).Hours())
+	switch {
+	case last.IsZero() && due:
+		return Warn(name, "none was made on this machine, which is the only one of headquarters", fix)
+	case last.IsZero():
+		return ok(name, "none was made on this machine yet; fanoutctl backup makes one")
+	case now.Sub(last) > backupAge:
+		return Warn(name, "the last one on this machine is "+phrase.Count(hours/24, "day")+" old",
+			fix+"; if another member makes the backups, delete "+backup.NotePath(dataDir))
+	}
+	return ok(name, "the last one on this machine is less than "+phrase.Count(hours+1, "hour")+" old")
+}

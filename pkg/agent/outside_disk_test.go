@@ -1,0 +1,249 @@
+package agent
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// harms are what a power cut does to a file.
+var harms = map[string]func(content []byte) []byte{
+	"empty": func([]byte) []byte { return nil },
+	"short": func(b []byte) []byte { return b[:len(bytes.TrimRight(b, "\x00"))/2] },
+	"zeros": func(b []byte) []byte { clear(b[min(8192, len(b)/2):]); return b },
+}
+
+func (s *site) damage(name, harm string) {
+	s.t.Helper()
+	path := filepath.Join(s.dir, "data", name)
+	content, err := os.ReadFile(path)
+	must(s.t, err)
+	must(s.t, os.WriteFile(path, harms[harm](content), 0o600))
+}
+
+// disk decides the result of each operation of some sites' disks.
+type disk struct {
+	fault atomic.Pointer[func(site, op string) error]
+}
+
+func (d *disk) set(f func(site, op string) error) { d.fault.Store(&f) }
+
+// specs returns supervised members of a group that use the disk.
+func (d *disk) specs(group string, names ...string) (out []spec) {
+	for _, name := range names {
+		out = append(out, spec{name: name, group: group, supervised: true, edit: func(_ *config.Config, e *env.Env) {
+			e.DiskFault = func(op string) error {
+				if f := d.fault.Load(); f != nil && *f != nil {
+					return (*f)(name, op)
+				}
+				return nil
+			}
+		}})
+	}
+	return out
+}
+
+func (d *disk) startPair(t *testing.T) (hq, city *site) {
+	sites := start(t, append(d.specs("hq", "hq-a"), d.specs("hq/c", "c")...)...)
+	return sites["hq-a"], sites["c"]
+}
+
+// member returns a member that matches, as this site lists it.
+func (s *site) member(match func(*adminv1.MemberInfo) bool) (found *adminv1.MemberInfo) {
+	s.t.Helper()
+	until(s.t, "a member is listed", func() bool {
+		resp, _ := s.admin.Members(s.t.Context(), &adminv1.MembersRequest{})
+		if i := slices.IndexFunc(resp.GetMembers(), match); i >= 0 {
+			found = resp.GetMembers()[i]
+		}
+		return found != nil
+	})
+	return found
+}
+
+func leadsGroup(m *adminv1.MemberInfo) bool { return m.GetRole() == "root" }
+
+// notReady waits until /readyz fails with some words.
+func (s *site) notReady(words ...string) {
+	s.t.Helper()
+	eventually(s.t, s.name+" is not ready", func() error {
+		_, err := s.get("/readyz?verbose")
+		return says(fmt.Sprint(err), append(words, "503")...)
+	})
+}
+
+func TestDamage_EachFileOfACity(t *testing.T) {
+	for harm := range harms {
+		subtestInWorld(t, harm, func(t *testing.T) {
+			hq, city := new(disk).startPair(t)
+			last := hq.push("app/web:live", image(1<<10, 1))
+			city.shows("app/web:live", last)
+			time.Sleep(10 * time.Second)
+			var names []string
+			must(t, fs.WalkDir(os.DirFS(city.dir+"/data"), ".", func(name string, e fs.DirEntry, err error) error {
+				if name == "registry" {
+					return fs.SkipDir
+				} else if e.Type().IsRegular() {
+					names = append(names, name)
+				}
+				return err
+			}))
+			must(t, says(fmt.Sprint(names), "raft.db", "meta.db", "cache.db", "calls.log", "servers.json"))
+			for _, name := range names {
+				t.Log(name)
+				path := filepath.Join(city.dir, "data", name)
+				running, _ := os.ReadFile(path)
+				city.kill()
+				_ = atomicfile.Create(path, running, 0o600) // a stop removes some files
+				city.damage(name, harm)
+				hq.linkTo(city).Cut()
+				city.start()
+				city.shows("app/web:live", last)
+				hq.linkTo(city).Heal()
+				last = hq.push("app/web:live", image(1<<10, 1))
+				city.shows("app/web:live", last)
+				hq.treeSays("c", "synced")
+			}
+			for _, name := range []string{"raft/raft.db", "store/meta.db"} {
+				_, err := os.Stat(filepath.Join(city.dir, "data", name+".damaged"))
+				must(t, err)
+			}
+			must(t, says(city.log.String(), "the raft log was moved aside", "meta.db was moved aside"))
+		})
+	}
+}
+
+// The first member's file lists only itself if the others have joined later. It must not found a second group.
+func TestDamage_VoterReturnsAsANewServer(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, new(disk).specs("hq", "hq-a", "hq-b", "hq-c")...)
+		a, b := sites["hq-a"], sites["hq-b"]
+		old := b.member(func(m *adminv1.MemberInfo) bool { return m.GetSite() == "hq-a" }).GetId()
+		time.Sleep(10 * time.Second)
+		a.kill()
+		a.damage("raft/raft.db", "empty")
+		a.settings = regexp.MustCompile(`, hq-[bc]: "[^"]*"`).ReplaceAllString(a.settings, "")
+		a.start()
+		b.member(func(m *adminv1.MemberInfo) bool { return m.GetSite() == "hq-a" && m.GetVoter() && m.GetId() != old })
+		a.shows("app/web:1", b.push("app/web:1", image(1<<10, 1)))
+	})
+}
+
+func TestDamage_LoneHeadquartersLosesItsStore(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city := new(disk).startPair(t)
+		one := hq.push("app/web:1", image(1<<10, 1))
+		city.shows("app/web:1", one)
+		hq.kill()
+		hq.damage("store/meta.db", "zeros")
+		hq.start()
+		hq.ready()
+		city.shows("app/web:2", hq.push("app/web:2", image(1<<10, 1)))
+		hq.quiet("app/web:1", one)
+	})
+}
+
+// The test follows the steps of docs/operations.md.
+func TestDamage_GroupNeedsTheLog(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, append(new(disk).specs("hq", "hq-a"), new(disk).specs("hq/gd", "gd-a", "gd-b")...)...)
+		hq, gd := sites["hq-a"], sites["gd-a"]
+		one := hq.push("app/web:1", image(1<<10, 1))
+		hq.quiet("app/web:1", one)
+		waits := func(s *site) {
+			s.kill()
+			s.damage("raft/raft.db", "zeros")
+			s.start()
+			s.notReady("can't do without it", "create the group again")
+			s.shows("app/web:1", one)
+			_, err := os.Stat(s.dir + "/data/raft/raft.db")
+			must(t, err)
+		}
+		waits(gd)
+		hq.treeSays("gd-a", "unreachable", "the raft log of gd-a is damaged")
+		for _, s := range []*site{gd, sites["gd-b"]} {
+			s.stop()
+			must(t, errors.Join(os.RemoveAll(s.dir+"/data/raft"), os.RemoveAll(s.dir+"/data/store")))
+		}
+		gd.start()
+		sites["gd-b"].start()
+		hq.quiet("app/web:2", hq.push("app/web:2", image(1<<10, 1)))
+		waits(hq)
+	})
+}
+
+func TestDisk_FullAtTheStart(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		var d disk
+		hq, city := d.startPair(t)
+		one := hq.push("app/web:1", image(1<<10, 1))
+		city.shows("app/web:1", one)
+		city.stop()
+		d.set(func(site, _ string) error { return map[string]error{"c": syscall.ENOSPC}[site] })
+		city.start()
+		two := hq.push("app/web:2", image(1<<10, 1))
+
+		const full = "the disk of the agent is full"
+		city.shows("app/web:1", one)
+		city.notReady(full)
+		_, err := city.get("/healthz")
+		must(t, err)
+		hq.treeSays("c", "unreachable", full)
+		eventually(t, "doctor names the disk", func() error {
+			stream, err := city.admin.Doctor(t.Context(), &adminv1.DoctorRequest{})
+			if err != nil {
+				return err
+			}
+			resp, err := stream.Recv()
+			return errors.Join(err, says(resp.String(), full, "free space on"))
+		})
+		if time.Sleep(time.Minute); strings.Count(city.log.String(), full) != 1 {
+			t.Errorf("the log does not name the disk once: %s", city.log.String())
+		}
+
+		d.set(nil)
+		city.shows("app/web:2", two)
+		hq.treeSays("c", "synced")
+	})
+}
+
+func TestDisk_OfTheRootHangs(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		var d disk
+		sites := start(t, append(d.specs("hq", "hq-a", "hq-b", "hq-c"), d.specs("hq/c", "c")...)...)
+		root := sites[sites["hq-a"].member(leadsGroup).GetSite()]
+		other := sites[root.member(func(m *adminv1.MemberInfo) bool { return !leadsGroup(m) }).GetSite()]
+		hangs, answer := context.WithCancel(t.Context())
+		defer answer()
+		d.set(func(site, op string) error {
+			if site == root.name && strings.HasPrefix(op, "raft.") {
+				<-hangs.Done()
+			}
+			return nil
+		})
+		one := other.push("app/web:1", image(1<<10, 1))
+		sites["c"].shows("app/web:1", one)
+		root.notReady("disk")
+		other.treeSays(root.name, "unreachable", "the disk of the agent fails")
+		answer()
+		other.quiet("app/web:1", one)
+		root.ready()
+	})
+}

@@ -1,0 +1,212 @@
+package agent
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/standby"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/datadir"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+const (
+	// registryDelay is how long the embedded registry waits for the first start of its agent.
+	registryDelay = 2 * time.Second
+	// mostStartPause bounds the pause between two starts, unless a start itself takes long.
+	mostStartPause = 10 * time.Second
+)
+
+// Supervisor runs a site on a machine that nobody looks after. It repairs the data directory and starts the agent. While
+// the disk does not allow that, it says why and tries again. An embedded registry serves all the time.
+type Supervisor struct {
+	opts     Options
+	logger   *slog.Logger
+	identity *identity.Source // nil without TLS
+	embedded *hostedRegistry
+
+	config  atomic.Pointer[config.Config] // for the next start
+	agent   atomic.Pointer[Agent]
+	problem atomic.Pointer[treev1.Trouble] // why the last start has failed
+
+	serving    chan struct{}
+	setServing func()
+}
+
+// NewSupervisor checks a configuration. Unlike New, it accepts a certificate that is not valid now.
+func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) {
+	if err := setup.Check(cfg, true); err != nil {
+		return nil, err
+	}
+	opts.Env = opts.Env.OrReal()
+	s = &Supervisor{opts: opts, logger: siteLogger(cfg, opts), serving: make(chan struct{})}
+	s.setServing = sync.OnceFunc(func() { close(s.serving) })
+	s.config.Store(cfg)
+	if s.identity, err = setup.LoadIdentity(cfg, true, s.logger); err != nil {
+		return nil, err
+	}
+	if why := certificateProblem(s.identity); why != "" {
+		s.logger.Warn("the certificate is not valid by the clock of this machine", "reason", why)
+	}
+	s.embedded = &hostedRegistry{config: cfg, env: opts.Env, identity: s.identity, logger: s.logger, agent: s.Agent}
+	return s, nil
+}
+
+// Agent returns the running agent, or nil.
+func (s *Supervisor) Agent() *Agent { return s.agent.Load() }
+
+// Serving returns a channel that is closed once the agent accepts connections, or waits for its disk.
+func (s *Supervisor) Serving() <-chan struct{} { return s.serving }
+
+// Alive is Agent.Alive. A restart does not help against a disk, so an agent that waits for one counts as alive.
+func (s *Supervisor) Alive(ctx context.Context) error {
+	if a := s.Agent(); a != nil && a.Node.DiskTrouble() == nil {
+		return a.Alive(ctx)
+	}
+	return nil
+}
+
+// Reload is Agent.Reload.
+func (s *Supervisor) Reload(cfg *config.Config) error {
+	a := s.Agent()
+	if a == nil {
+		return errors.New("the agent has not started yet; restart it to apply the configuration")
+	}
+	err := a.Reload(cfg)
+	if err == nil {
+		s.config.Store(cfg)
+	}
+	return err
+}
+
+// Run runs the site until ctx ends, and then returns nil. It returns an error against which it is of no use to wait.
+func (s *Supervisor) Run(ctx context.Context) error {
+	defer s.embedded.close()
+	cfg := s.config.Load()
+	g, ctx := errgroup.WithContext(ctx)
+	if cfg.Registry.Type == "embedded" {
+		g.Go(func() error { return s.runRegistry(ctx) })
+	}
+	reporter := &standby.Reporter{Config: cfg, Env: s.opts.Env, Identity: s.identity, Problem: s.toReport}
+	g.Go(func() error { reporter.Run(ctx); return nil })
+	g.Go(func() error { return s.runAgents(ctx) })
+	return g.Wait()
+}
+
+func (s *Supervisor) runRegistry(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+		return nil
+	case <-s.serving:
+	case <-time.After(registryDelay):
+	}
+	for {
+		if r, err := s.embedded.open(); err == nil {
+			return r.Run(ctx)
+		} else if !files.IsDiskFault(err) {
+			return err
+		}
+		if !wait.Sleep(ctx, registryDelay) { // the start of the agent fails too, and says why
+			return nil
+		}
+	}
+}
+
+// runAgents starts one agent after another, as long as the machine is the reason why they end.
+func (s *Supervisor) runAgents(ctx context.Context) error {
+	stopStandby := func() {}
+	defer func() { stopStandby() }()
+	for pause, standing := time.Second, false; ; pause = min(2*pause, mostStartPause) {
+		cfg, began := s.config.Load(), time.Now()
+		a, err := s.open(cfg)
+		took := time.Since(began)
+		if err == nil {
+			stopStandby()
+			standing = false
+			s.agent.Store(a)
+			err = a.run(ctx, s.setServing)
+			s.agent.Store(nil)
+		}
+		if err == nil {
+			return nil
+		}
+		fault := datadir.Fault(cfg.DataDir, err)
+		if fault == nil {
+			return err
+		}
+		t := standby.Explain(cfg, fault)
+		if before := s.problem.Swap(t); before.GetCause() != t.GetCause() || time.Since(began) > time.Minute {
+			s.logger.Error("the agent can't start, and tries again", "reason", t.GetSummary(), "error", fault, "to_do", t.GetMend())
+		}
+		if !standing {
+			stop, err := s.startStandby(cfg)
+			if err != nil {
+				return err
+			}
+			stopStandby, standing = stop, true
+		}
+		if s.setServing(); !wait.Sleep(ctx, max(pause, min(5*took, time.Minute))) {
+			return nil
+		}
+	}
+}
+
+func (s *Supervisor) open(cfg *config.Config) (a *Agent, err error) {
+	a = emptyAgent(cfg, s.opts)
+	a.Identity, a.embedded, a.supervised = s.identity, s.embedded, true
+	incarnation, err := datadir.Repair(cfg, s.logger)
+	if err != nil {
+		return nil, err
+	}
+	return a, a.open(incarnation)
+}
+
+func (s *Supervisor) startStandby(cfg *config.Config) (stop func(), err error) {
+	cert, err := setup.LoadHTTPCert(cfg)
+	if err != nil {
+		return nil, err
+	}
+	web, err := s.opts.Env.Listen("tcp", cfg.HTTP.Listen)
+	if err != nil {
+		return nil, fmt.Errorf("http.listen: %w", err)
+	}
+	if cert != nil {
+		web = tls.NewListener(web, &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{*cert}})
+	}
+	socket, err := listenSocket(s.opts.Env, cfg.Fabric)
+	if err != nil {
+		s.logger.Debug("the socket can't be opened", "error", err)
+	}
+	return (&standby.Server{Config: cfg, Problem: s.problem.Load}).Start(web, socket), nil
+}
+
+// toReport is standby.Reporter.Problem.
+func (s *Supervisor) toReport() (_ *treev1.Trouble, members []string) {
+	a := s.Agent()
+	if a == nil {
+		return s.problem.Load(), nil
+	}
+	err := a.Node.DiskTrouble()
+	if err == nil {
+		return nil, nil
+	}
+	for _, m := range a.Node.Catalog().Members() {
+		if m.GetSite() != a.Config.Site && m.GetFabricAddress() != "" {
+			members = append(members, m.GetFabricAddress())
+		}
+	}
+	return standby.Explain(a.Config, err), members
+}
