@@ -154,7 +154,8 @@ func checkPackages(t *testing.T, dist string) {
 				t.Errorf("%s for %s is for %s", program, c.deb, f.Machine)
 			}
 		}
-		for _, file := range []string{"/usr/lib/systemd/system/fanoutd.service", "/etc/fanout/fanoutd.sample.yaml", "/usr/share/zsh/site-functions/_fanoutctl"} {
+		for _, file := range []string{"/usr/lib/systemd/system/fanoutd.service", "/usr/lib/systemd/system/fanout-backup.service",
+			"/usr/lib/systemd/system/fanout-backup.timer", "/etc/fanout/fanoutd.sample.yaml", "/usr/share/zsh/site-functions/_fanoutctl"} {
 			if len(files[file]) == 0 {
 				t.Errorf("the package for Red Hat on %s lacks %s", c.rpm, file)
 			}

@@ -44,7 +44,8 @@ after the whole catalog was received and checked. An agent at headquarters has t
 other agents have the part that their group subscribes to. A group with subscribe.keep or
 subscribe.tags, and no groups below it, has only the tags that it keeps.
 
-Save the catalog regularly and before each upgrade.`,
+Save the catalog regularly and before each upgrade. It contains no keys: "fanoutctl backup" saves
+those, too.`,
 		Example: `  fanoutctl catalog save /backup/catalog
   fanoutctl catalog save - | gzip > /backup/catalog.gz`,
 		Args:              args(1, 1, "one FILE"),
@@ -66,6 +67,9 @@ must not have published anything yet.
 The restored catalog starts a new epoch at the saved revision. Groups that had received no more
 than that revision continue automatically. Groups that had received newer revisions keep what they
 have and report "foreign epoch" until an operator runs "fanoutctl epoch accept" there.
+
+With signed records, the groups return later purges and revocations to headquarters when they
+connect. Without them, repeat those yourself. Always repeat later changes of roles and policies.
 
 The root of headquarters needs free space for a copy of FILE in its dataDir.
 If the restore is interrupted, nothing can be published until you run it again.`,
@@ -140,6 +144,9 @@ continue the one it has, until an operator accepts it.`,
 doesn't continue the one that the group has ("foreign epoch" in "fanoutctl tree"). The group
 receives the new catalog, replaces its own, and updates its registries to match. Tags that are not
 in the new catalog stay in the registries. Groups further down must accept the epoch themselves.
+
+The command says what the group loses: newer records, roles that differ, and the purges and
+revocations that headquarters has not taken over. To see that first, run "fanoutctl doctor".
 
 To withdraw an acceptance, accept the epoch that the group already has.`,
 		Example: `  fanoutctl --server gd-a:7400 epoch accept`,
@@ -320,6 +327,9 @@ func (a *app) restoreCatalog(ctx context.Context, file io.ReadSeeker, name strin
 		r, err := upload(ctx, c, file)
 		if err != nil {
 			return err
+		}
+		if saved.Access() != nil {
+			fmt.Fprintln(a.stderr, "Roles are now as they were saved. To see which later decisions you must repeat, run: fanoutctl catalog restore --help")
 		}
 		return a.print(view.RestoredOf(r))
 	})

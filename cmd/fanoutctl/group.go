@@ -30,8 +30,11 @@ remember every group that was ever attached: until it is removed, it is shown as
 rollouts wait for it, and deletions are kept on record for it. Rollouts that still wait for the
 group skip it. Its registries keep their content.
 
-The command fails if one of the groups is attached. A group that comes back is added as a new
-group.
+The command fails if one of the groups is attached.
+
+If headquarters issues certificates, the command also revokes those of the groups' sites. Such a
+site returns only with a new token, or after "fanoutctl ca unrevoke site SITE --group GROUP".
+Otherwise a group that comes back is added as a new group, unless you run "fanoutctl ca revoke".
 
 Run the command at an agent of headquarters. On a terminal it lists the groups and asks for
 confirmation; in a script, use --yes.`,

@@ -77,8 +77,8 @@ func (a *app) commands() []commandGroup {
 			a.doctorCommand(), a.verifyCommand(), a.diffCommand(), a.shadowCommand(), a.conflictsCommand(), a.deletionsCommand(),
 		}},
 		{"Administration Commands:", []*cobra.Command{
-			a.initCommand(), a.memberCommand(), a.groupCommand(), a.catalogCommand(), a.epochCommand(), a.accessCommand(),
-			a.auditCommand(), a.tokenCommand(), a.caCommand(), a.trustCommand(), a.harborCommand(), a.seedCommand(),
+			a.initCommand(), a.memberCommand(), a.groupCommand(), a.backupCommand(), a.catalogCommand(), a.epochCommand(),
+			a.accessCommand(), a.auditCommand(), a.tokenCommand(), a.caCommand(), a.trustCommand(), a.harborCommand(), a.seedCommand(),
 			a.mirrorCommand(),
 		}},
 	}

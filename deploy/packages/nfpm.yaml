@@ -18,6 +18,8 @@ contents:
 - {src: "${DIST}/linux-${ARCH}/fanoutd", dst: /usr/bin/fanoutd, expand: true, file_info: {mode: 0755}}
 - {src: "${DIST}/linux-${ARCH}/fanoutctl", dst: /usr/bin/fanoutctl, expand: true, file_info: {mode: 0755}}
 - {src: deploy/fanoutd.service, dst: /usr/lib/systemd/system/fanoutd.service, file_info: {mode: 0644}}
+- {src: deploy/fanout-backup.service, dst: /usr/lib/systemd/system/fanout-backup.service, file_info: {mode: 0644}}
+- {src: deploy/fanout-backup.timer, dst: /usr/lib/systemd/system/fanout-backup.timer, file_info: {mode: 0644}}
 - {dst: /etc/fanout, type: dir, file_info: {mode: 0700, owner: fanout, group: fanout}}
 # The agent starts once there is a fanoutd.yaml beside it.
 - {src: deploy/fanoutd.yaml, dst: /etc/fanout/fanoutd.sample.yaml, type: config|noreplace, file_info: {mode: 0600, owner: fanout, group: fanout}}

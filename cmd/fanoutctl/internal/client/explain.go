@@ -118,11 +118,11 @@ func (c *Client) unreachable(server string, err error) error {
 	case errors.As(cause, &handshake):
 		return problem("TLS handshake with "+server+" failed: "+said, "The agent may not use TLS, or another program uses that address.")
 	case errors.Is(cause, fs.ErrNotExist) && !tcp:
-		return problem("can't reach the agent at "+server+": the socket does not exist", "Check that fanoutd is running on this machine. To use another agent, set --server HOST:PORT or unix:PATH, or run: fanoutctl config use NAME")
+		return problem("can't reach the agent at "+server+": the socket does not exist", "Check that fanoutd is running on this machine. To use another agent, set --server HOST:PORT or unix:PATH, or run: fanoutctl config use NAME"+mayWait)
 	case errors.Is(cause, fs.ErrPermission) && !tcp:
 		return problem("can't reach the agent at "+server+": permission denied", "Only root, the user of fanoutd and the members of fabric.socketGroup may use its socket. Run the command with sudo, or use --server HOST:PORT with a certificate.")
 	case errors.Is(cause, syscall.ECONNREFUSED):
-		return problem("can't reach the agent at "+server+": connection refused", "Check that fanoutd is running there and that this is its fabric.listen address.")
+		return problem("can't reach the agent at "+server+": connection refused", "Check that fanoutd is running there and that this is its fabric.listen address."+mayWait)
 	case errors.As(cause, &dns):
 		return problem("can't reach the agent at "+server+": "+said, "Check the host name in --server, or use an IP address.")
 	case isTimeout(cause):
@@ -158,3 +158,6 @@ func isTimeout(err error) bool {
 	var n net.Error
 	return errors.As(err, &n) && n.Timeout()
 }
+
+// mayWait follows the advice for an agent that does not listen.
+const mayWait = " If it runs, 'fanoutd --config FILE --ready' says what it waits for."

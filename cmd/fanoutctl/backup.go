@@ -1,0 +1,84 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/install/backup"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+func (a *app) backupCommand() *cobra.Command {
+	var config string
+	cmd := &cobra.Command{
+		Use:   "backup FILE",
+		Short: "Save the catalog, configuration and keys of headquarters",
+		Long: `Save what a new headquarters needs to the tar archive FILE: the catalog, the configuration and the
+files that it names, the certificate authority, and the signing key. It contains neither root.key
+nor images. An existing file is replaced only when the new one is complete.
+
+FILE is secret: whoever has it can act as headquarters. It gets mode 0600.
+
+Run the command on the machine of an agent of headquarters, as root or as the agent's user. To
+restore, run "tar -xf FILE -C /" on the new machine, start the agent, and run "fanoutctl catalog
+restore /etc/fanout/catalog.saved". docs/operations.md has all steps.`,
+		Example:           `  fanoutctl backup /backup/headquarters.tar`,
+		Args:              args(1, 1, "one FILE"),
+		ValidArgsFunction: completeFiles,
+		RunE:              func(cmd *cobra.Command, args []string) error { return a.backUp(cmd.Context(), config, args[0]) },
+	}
+	cmd.Flags().StringVar(&config, "config", "/etc/fanout/fanoutd.yaml", "configuration file of the agent")
+	return cmd
+}
+
+func (a *app) backUp(ctx context.Context, config, name string) error {
+	const where = "Run the command on a machine of headquarters, as root or as the agent's user. --config names the agent's file."
+	contents, err := backup.List(config, os.LookupEnv)
+	if err != nil {
+		return &advice.Problem{What: err.Error(), Hint: where, Err: err}
+	}
+	cfg := contents.Config
+	socket := "unix:" + cfg.Fabric.Socket
+	switch path, _ := filepath.Abs(name); {
+	case !cfg.Headquarters():
+		return &advice.Problem{What: cfg.Group + " is not headquarters, and gets its catalog from its parent", Hint: where}
+	case a.flags.context != "" || a.flags.server != "" && a.flags.server != socket:
+		return wrongUsage("a backup uses only the agent on this machine", "Leave out --server and --context.")
+	case name == "-" || slices.Contains(contents.Files, path):
+		return wrongUsage("a backup needs a file of its own", "Name one, such as /backup/headquarters.tar.")
+	}
+	a.flags.server = socket
+	temp, done, err := tempCatalog()
+	if err != nil {
+		return err
+	}
+	defer done()
+	var saved *checkedCatalog
+	if err := a.talk(ctx, func(ctx context.Context, c *client.Client) (err error) {
+		saved, err = download(ctx, c, temp)
+		return err
+	}); err != nil {
+		return err
+	}
+	if saved.Access().GetAuthority() != nil && cfg.Authority.Dir == "" {
+		fmt.Fprintln(a.stderr, "Warning: this site does not have the certificate authority. Back up a member that has authority.dir.")
+	}
+	if err := replaceFile(name, func(w io.Writer) error { return contents.Write(w, temp.Name()) }); err != nil {
+		return err
+	}
+	if err := backup.Note(cfg.DataDir); err != nil {
+		fmt.Fprintf(a.stderr, "Warning: fanoutctl doctor will not know of this backup: %v\n", err)
+	}
+	fmt.Fprintln(a.stderr, "The backup is secret: it has the configuration and the keys of headquarters. Keep it safe, on another machine.\n"+
+		"It has neither root.key nor images.")
+	return a.print(view.SavedCatalog{SchemaVersion: view.SchemaVersion, File: name, Epoch: saved.Position().GetEpoch(),
+		Revision: saved.Position().GetRevision(), Records: saved.records})
+}
