@@ -67,6 +67,7 @@ func (s *sim) watch() {
 	every(time.Second, s.checkWhere)
 	every(10*time.Second, s.checkCatalog)
 	every(time.Second, s.checkSpool)
+	every(time.Second, s.checkServes)
 	every(5*time.Second, func(r *rand.Rand) {
 		pick(r, s.sites...).readCounters()
 		s.checkLinks()
@@ -192,6 +193,9 @@ func (s *sim) checkSpool(r *rand.Rand) {
 	s.still(func() {
 		spool := filepath.Join(t.running().dataDir, "store", "spool")
 		s.must(filepath.WalkDir(spool, func(path string, entry fs.DirEntry, err error) error {
+			if errors.Is(err, fs.ErrNotExist) { // a new agent waits for its disk
+				return nil
+			}
 			if err != nil || entry.IsDir() || filepath.Ext(path) == ".pieces" {
 				return err
 			}

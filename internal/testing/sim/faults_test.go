@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -162,7 +163,7 @@ func wipeRegistry(s *sim, r *rand.Rand) action {
 	return action{
 		what:  fmt.Sprintf("wipe the registry of %s, and start it after %s", t.name, lasts),
 		locks: []string{t.name + " registry"},
-		do:    func() { t.lose(false, true, lasts) },
+		do:    func() { t.lose("", true, lasts) },
 	}
 }
 
@@ -176,13 +177,16 @@ func loseAgentData(s *sim, r *rand.Rand) action {
 	return action{
 		what:  fmt.Sprintf("lose the data of the agent %s, and start it after %s", t.name, lasts),
 		locks: []string{t.name, t.group.path + " data"},
-		do:    func() { t.lose(true, false, lasts) },
+		do:    func() { t.lose(wholeDataDir, false, lasts) },
 	}
 }
 
-// lose destroys the data of a site's agent, of its registry, or both. It returns when the site has recovered.
-func (t *site) lose(agentData, content bool, lasts time.Duration) {
-	s := t.s
+// What an agent can lose.
+const wholeDataDir, raftDB, metaDB = ".", "raft/raft.db", "store/meta.db"
+
+// lose destroys a path of a site's agent, the content of its registry, or both. It returns when the site has recovered.
+func (t *site) lose(path string, content bool, lasts time.Duration) {
+	s, agentData := t.s, path != ""
 	s.locked(func() { t.closed++ })
 	defer s.locked(func() { t.closed-- })
 	s.until("no push at "+t.name+" is unpublished", func() (err error) {
@@ -198,8 +202,12 @@ func (t *site) lose(agentData, content bool, lasts time.Duration) {
 	if agentData {
 		s.until(t.name+" has a vote", func() (err error) { oldID, err = t.voterID(); return err })
 		t.crash(true)
-		s.must(os.RemoveAll(t.dataDir()))
-		t.forget()
+		if path == wholeDataDir {
+			s.must(os.RemoveAll(t.dataDir()))
+		} else {
+			s.must(os.Truncate(filepath.Join(t.dataDir(), path), 3*4096))
+		}
+		t.forget(path)
 	}
 	if s.sleep(lasts); content {
 		t.registry.Start()
@@ -208,7 +216,7 @@ func (t *site) lose(agentData, content bool, lasts time.Duration) {
 		t.boot()
 		s.until(t.name+" has a vote again", func() error {
 			id, err := t.voterID()
-			return errors.Join(err, unless(id != oldID, "the group has only its old disk"))
+			return errors.Join(err, unless(id != oldID || path == metaDB, "the group has only its old disk"))
 		})
 	}
 	if t.group.parent == nil {
@@ -276,17 +284,17 @@ func (t *site) wipe() (done bool) {
 
 // forget notes that the site has lost its memory. If it is a whole group and has followed a fallback parent, its own
 // parent may be behind that one, and nothing can tell it so.
-func (t *site) forget() {
+func (t *site) forget(path string) {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
 	for _, child := range t.group.children {
-		child.unknown = len(t.group.sites) == 1
+		child.unknown = child.unknown || len(t.group.sites) == 1 && path != metaDB
 	}
 	for _, f := range t.s.refs {
-		if t.registry != nil {
+		if t.registry != nil && path != raftDB {
 			f.stray[t] = t.shows(f)
 		}
-		if t.group.fallback && len(t.group.sites) == 1 {
+		if t.group.fallback && len(t.group.sites) == 1 && path == wholeDataDir {
 			f.reached[t] = 0
 		}
 	}

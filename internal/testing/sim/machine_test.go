@@ -1,9 +1,12 @@
 package sim
 
 import (
+	"context"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -60,6 +63,61 @@ func (t *site) fillDisk(files string, lasts time.Duration) {
 		if page, err := t.get(p, "/readyz?verbose"); err == nil && !strings.Contains(page, "raft log can't be written") {
 			s.fail("explained: %s does not say that its disk is full: %s", t.name, page)
 		}
+	}
+}
+
+// hangDisk lets the writes to a raft log wait. Other writes hold mutexes, which would stop virtual time.
+func hangDisk(s *sim, r *rand.Rand) action {
+	t, answer := pick(r, pick(r, s.hq().sites, s.sites)...), func() {}
+	a := s.fault(r, t.group, t.name, "the disk of "+t.name+" hangs", func() { answer = t.hangDisk() }, func() { answer() })
+	a.locks = append(a.locks, t.name+" disk")
+	return a
+}
+
+func (t *site) hangDisk() (answer func()) {
+	hangs, cancel := context.WithCancel(t.s.ctx)
+	free := t.host.FillDisk(func(op string) bool {
+		if strings.HasPrefix(op, "raft.") {
+			<-hangs.Done()
+		}
+		return false
+	})
+	return func() { free(); cancel() }
+}
+
+// damageDatabase cuts a database short. Only the raft log of a headquarters of one member can't be had again.
+func damageDatabase(s *sim, r *rand.Rand) action {
+	t, path, lasts := pick(r, s.sites...), pick(r, raftDB, metaDB), outage(r)
+	if len(t.group.sites) == 1 && t.group.parent == nil {
+		path = metaDB
+	}
+	return action{
+		what:  fmt.Sprintf("a power cut of %s damages %s at %s", lasts, path, t.name),
+		locks: []string{t.name, t.group.path + " data"},
+		do:    func() { t.lose(path, false, lasts) },
+	}
+}
+
+// checkServes checks that an embedded registry serves a blob that it has, as long as its process runs.
+func (s *sim) checkServes(r *rand.Rand) {
+	t, f := pick(r, s.sites...), s.ref(pick(r, movingRefs...))
+	e, ok := t.registry.(*embedded)
+	if !ok {
+		return
+	}
+	var img *image
+	if s.locked(func() { img = s.images[t.shows(f)] }); img == nil {
+		return
+	}
+	p, blob := t.running(), slices.MinFunc(slices.Sorted(maps.Keys(img.blobs)),
+		func(a, b string) int { return len(img.blobs[a]) - len(img.blobs[b]) })
+	expected := func() bool { return p.alive.Err() == nil && !e.stopped.Load() && e.has(f.repo, blob) }
+	if !expected() {
+		return
+	}
+	got, err := p.get(fmt.Sprintf("http://%s/v2/%s/blobs/%s", t.host.Addr(registryPort), f.repo, blob))
+	if expected() && got != string(img.blobs[blob]) {
+		s.violated("keeps serving: %s answers %.100q for a blob of %s: %v", t.name, got, f.name, err)
 	}
 }
 

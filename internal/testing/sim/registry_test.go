@@ -202,8 +202,8 @@ func (r *embedded) collect() {
 		}
 		return nil
 	})
-	if p := r.site.agent; p.alive.Err() == nil {
-		took, err := p.embedded.Collect(p.alive) // it refuses while the agent does not know what to keep
+	if p := r.site.agent; p.alive.Err() == nil && p.supervisor.Agent() != nil {
+		took, err := p.supervisor.Agent().Embedded.Collect(p.alive) // it refuses while the agent does not know what to keep
 		s.say("%s collects %+v, %v", r.site.name, took, err)
 	}
 }

@@ -218,7 +218,7 @@ func TestOldTagGoesAfterTheParentLostItsData(t *testing.T) {
 		s.publish(r, old, s.newImage(r, old, 1<<10))
 		s.converge()
 		city.uplink.Cut()
-		province.sites[0].lose(true, false, 2*time.Second)
+		province.sites[0].lose(wholeDataDir, false, 2*time.Second)
 		s.publish(r, next, s.newImage(r, next, 1<<10))
 		s.sleep(10 * time.Second)
 		city.uplink.Heal()
@@ -328,7 +328,7 @@ func TestExpiredTagAfterALossOfData(t *testing.T) {
 		s.converge()
 		s.expire(r, f)
 		s.sleep(time.Minute*3/2 - time.Since(s.began)%time.Minute) // between two questions of headquarters
-		city.lose(true, false, 0)
+		city.lose(wholeDataDir, false, 0)
 		s.sleep(time.Minute)
 		rec, err := s.record(f)
 		s.must(unless(rec.GetExpired() && !rec.GetDeleted(), "the record is %v: %v", rec, err))
@@ -371,7 +371,7 @@ func TestHoldEndsAfterALossOfData(t *testing.T) {
 		s.unpublish(f, f.name)
 		s.converge()
 		s.must(unless(city.registry.has(registry.HeldRepository, img.top.Digest), "the image was not held"))
-		city.lose(true, false, time.Minute)
+		city.lose(wholeDataDir, false, time.Minute)
 		s.until("the hold has ended", s.holdsEnded)
 	})
 }
@@ -424,7 +424,7 @@ func TestBusyTagDuringALossOfData(t *testing.T) {
 		old := away.shows(f)
 		var lost sync.WaitGroup
 		defer lost.Wait()
-		lost.Go(func() { away.lose(true, false, time.Minute) })
+		lost.Go(func() { away.lose(wholeDataDir, false, time.Minute) })
 		s.sleep(5 * time.Second)
 		for range rememberedImages + 1 {
 			s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))

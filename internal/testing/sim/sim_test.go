@@ -49,6 +49,7 @@ var actions = slices.Concat(workloads, []kind{
 	{70, crashAgent}, {50, crashWhileWriting}, {20, restartAgent}, {25, loseAgentData},
 	{30, stopRegistry}, {35, wipeRegistry}, {15, deleteBelow}, {40, collectGarbage},
 	{60, breakUplink}, {30, slowUplink}, {50, isolateMember}, {50, fillDisk}, {40, jumpClock},
+	{40, hangDisk}, {40, damageDatabase},
 })
 
 // action is one line of a schedule.

@@ -3,7 +3,6 @@ package sim
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -26,8 +25,6 @@ import (
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/registry"
-	"github.com/fanout-io/fanout/pkg/store"
 )
 
 const (
@@ -102,15 +99,16 @@ type process struct {
 	*world.Process
 	adminv1.AdminServiceClient // over the socket
 
-	publisher adminv1.AdminServiceClient
-	embedded  *registry.Embedded
-	alive     context.Context // ends when it begins to stop
-	dataDir   string
-	began     time.Time
-	stop      func() // begins a clean stop
-	stopped   chan struct{}
-	crashed   atomic.Bool
-	counted   map[string]int64 // the last readings of its counters
+	publisher  adminv1.AdminServiceClient
+	supervisor *agent.Supervisor
+	measured   atomic.Pointer[agent.Agent] // the last one whose pages were read
+	alive      context.Context             // ends when it begins to stop
+	dataDir    string
+	began      time.Time
+	stop       func() // begins a clean stop
+	stopped    chan struct{}
+	crashed    atomic.Bool
+	counted    map[string]int64 // the last readings of its counters
 }
 
 func (s *sim) hq() *group { return s.groups[0] }
@@ -280,18 +278,11 @@ func (t *site) boot() {
 	s.must(err)
 	p.Env.Shrink = s.shrink
 	p.Env.WrapRegistry = func(h http.Handler) http.Handler { return t.registry.(*embedded).wrap(p, h) }
-	options := agent.Options{Version: "sim", Env: p.Env, Logger: t.logger()}
-	a, err := agent.New(cfg, options)
-	for ; errors.Is(err, store.ErrNoSpace) && s.ctx.Err() == nil; a, err = agent.New(cfg, options) {
-		time.Sleep(2 * time.Second) // as a service manager does
-	}
+	a, err := agent.NewSupervisor(cfg, agent.Options{Version: "sim", Env: p.Env, Logger: t.logger()})
 	if err != nil {
 		conn.Close()
 		s.fail("%s does not start: %v", t.name, err)
 	}
-	// The metrics of the real process would give each run pages of another length.
-	a.Metrics.Unregister(collectors.NewGoCollector())
-	a.Metrics.Unregister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	p.began = time.Now()
 	ctx, stop := context.WithCancel(s.ctx)
 	p.AdminServiceClient, p.stop = adminv1.NewAdminServiceClient(conn), stop
@@ -299,7 +290,7 @@ func (t *site) boot() {
 	if s.secured() && t.group.parent == nil {
 		publisher = t.dialAsPublisher(p)
 	}
-	p.publisher, p.embedded, p.alive = adminv1.NewAdminServiceClient(publisher), a.Embedded, ctx
+	p.publisher, p.supervisor, p.alive = adminv1.NewAdminServiceClient(publisher), a, ctx
 	s.background.Go(func() {
 		defer close(p.stopped)
 		defer conn.Close()
@@ -375,9 +366,18 @@ func (t *site) stop() {
 
 // get returns a page of an agent, whatever its status is.
 func (t *site) get(p *process, path string) (string, error) {
+	if a := p.supervisor.Agent(); a != nil && p.measured.Swap(a) != a {
+		// The metrics of the real process would give each run pages of another length.
+		a.Metrics.Unregister(collectors.NewGoCollector())
+		a.Metrics.Unregister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	}
+	return p.get("http://" + t.host.Addr(httpPort) + path)
+}
+
+func (p *process) get(url string) (string, error) {
 	transport := p.Env.Transport()
 	transport.DisableKeepAlives, transport.DisableCompression = true, true
-	resp, err := (&http.Client{Transport: transport}).Get("http://" + t.host.Addr(httpPort) + path)
+	resp, err := (&http.Client{Transport: transport}).Get(url)
 	if err != nil {
 		return "", err
 	}

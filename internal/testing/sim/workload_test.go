@@ -132,7 +132,7 @@ func publishAndLose(s *sim, r *rand.Rand) action {
 		at := s.publish(r, f, s.newImage(r, f, layerSize(r)))
 		if len(s.hq().sites) > 1 && s.tryLock(at.name, at.name+" registry") {
 			defer s.unlock(at.name, at.name+" registry")
-			at.lose(true, true, between(r, 0, 20*time.Second))
+			at.lose(wholeDataDir, true, between(r, 0, 20*time.Second))
 		}
 	})
 	a.locks = append(a.locks, "hq data")
