@@ -40,9 +40,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/tidwall/btree"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/sorted"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -108,7 +108,7 @@ type Machine struct {
 	state
 	// sums of recent revisions. They are not replicated: a restored machine starts without them, and no
 	// result depends on them.
-	sums *btree.BTreeG[sumAt]
+	sums sorted.Set[sumAt]
 	// recent is nil until a deletion needs it, and after records were removed.
 	recent *recentDeletions
 	// snap is the last snapshot, while nothing has changed since.
@@ -123,15 +123,15 @@ type Machine struct {
 // copied cheaply.
 type state struct {
 	records    recordSet
-	members    []*catalogv1.Member             // by site; the slice is replaced, never modified
-	groups     *btree.BTreeG[*catalogv1.Group] // by path
-	settings   *catalogv1.GroupSettings        // nil until set
-	position   *catalogv1.Position             // replaced, never modified
-	ancestors  []*catalogv1.Ancestor           // replaced, never modified
-	clock      time.Time                       // zero until the first command
+	members    []*catalogv1.Member          // by site; the slice is replaced, never modified
+	groups     sorted.Set[*catalogv1.Group] // by path
+	settings   *catalogv1.GroupSettings     // nil until set
+	position   *catalogv1.Position          // replaced, never modified
+	ancestors  []*catalogv1.Ancestor        // replaced, never modified
+	clock      time.Time                    // zero until the first command
 	founded    bool
 	resync     string                    // ID of the current resync
-	resyncSeen *btree.BTreeG[Ref]        // refs that it has named
+	resyncSeen sorted.Set[Ref]           // refs that it has named
 	progress   *catalogv1.ResyncProgress // of the current resync; nil: not known; replaced, never modified
 	// What the groups below are served during the resync; nil: nothing; replaced, never modified.
 	served      *catalogv1.Served
@@ -144,11 +144,11 @@ type state struct {
 	accepted    string             // epoch that the next resync may bring in place of the current one
 	replacing   bool               // the current resync brings the accepted epoch
 	restoring   string             // ID of the current restore
-	conflicts   *btree.BTreeG[*catalogv1.Conflict]
+	conflicts   sorted.Set[*catalogv1.Conflict]
 	deletions   *deletionSet
 
-	rollouts *btree.BTreeG[*catalogv1.Rollout] // by ID
-	policies []*catalogv1.Policy               // in their order; replaced, never modified
+	rollouts sorted.Set[*catalogv1.Rollout] // by ID
+	policies []*catalogv1.Policy            // in their order; replaced, never modified
 
 	freeze       *catalogv1.Freeze   // of this group; nil if none
 	freezesAbove []*catalogv1.Freeze // by group; replaced, never modified
@@ -172,28 +172,24 @@ type sumAt struct {
 	sum      []byte
 }
 
-// Trees take no locks: the machine has one user, and snapshots are only read.
-var treeOptions = btree.Options{NoLocks: true}
-
-func newSeen() *btree.BTreeG[Ref] {
-	return btree.NewBTreeGOptions(func(a, b Ref) bool { return a.Compare(b) < 0 }, treeOptions)
+func newSeen() sorted.Set[Ref] {
+	return sorted.New(func(a, b Ref) bool { return a.Compare(b) < 0 })
 }
 
 // New returns an empty machine.
 func New() *Machine {
 	return &Machine{
 		state: state{
-			records: newRecordSet(),
-			groups: btree.NewBTreeGOptions(func(a, b *catalogv1.Group) bool { return a.Path < b.Path },
-				treeOptions),
+			records:    newRecordSet(),
+			groups:     sorted.New(func(a, b *catalogv1.Group) bool { return a.Path < b.Path }),
 			position:   &catalogv1.Position{},
 			resyncSeen: newSeen(),
-			conflicts:  btree.NewBTreeGOptions(lessConflict, treeOptions),
+			conflicts:  sorted.New(lessConflict),
 			deletions:  newDeletionSet(),
 
-			rollouts: btree.NewBTreeGOptions(lessRollout, treeOptions),
+			rollouts: sorted.New(lessRollout),
 		},
-		sums: btree.NewBTreeGOptions(func(a, b sumAt) bool { return a.revision < b.revision }, treeOptions),
+		sums: sorted.New(func(a, b sumAt) bool { return a.revision < b.revision }),
 	}
 }
 

@@ -5,8 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/tidwall/btree"
-
+	"github.com/fanout-io/fanout/internal/sorted"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -17,17 +16,17 @@ import (
 // was ahead is not newer than those after it.
 type recentDeletions struct {
 	since           time.Time
-	before, through uint64                       // the window is the revisions after before, up to through
-	byTime          *btree.BTreeG[datedRevision] // its records
+	before, through uint64                    // the window is the revisions after before, up to through
+	byTime          sorted.Set[datedRevision] // its records
 
 	// The tombstones in the window that come from deletions observed at a registry. Those that a person requested have
 	// no origin.
 	propagated map[Ref]uint64
 	inOrder    []revisedRef
 
-	deleted  *btree.BTreeG[release] // the propagated and the listed releases, by repository and newest first
-	newest   map[string]*Age        // the newest live release of some repositories; nil: there is none
-	suspects map[string]bool        // repositories whose newest release may be deleted
+	deleted  sorted.Set[release] // the propagated and the listed releases, by repository and newest first
+	newest   map[string]*Age     // the newest live release of some repositories; nil: there is none
+	suspects map[string]bool     // repositories whose newest release may be deleted
 }
 
 type datedRevision struct {
@@ -78,10 +77,10 @@ func (m *Machine) recentDeletions() *recentDeletions {
 
 func (m *Machine) newRecentDeletions(since time.Time) *recentDeletions {
 	r := &recentDeletions{
-		byTime: btree.NewBTreeGOptions(func(a, b datedRevision) bool {
+		byTime: sorted.New(func(a, b datedRevision) bool {
 			return cmp.Or(a.at.Compare(b.at), cmp.Compare(a.revision, b.revision)) < 0
-		}, treeOptions),
-		propagated: map[Ref]uint64{}, deleted: btree.NewBTreeGOptions(lessRelease, treeOptions),
+		}),
+		propagated: map[Ref]uint64{}, deleted: sorted.New(lessRelease),
 		newest: map[string]*Age{}, suspects: map[string]bool{},
 	}
 	for rec := range m.records.opened(m.records.byRevision.Reverse) {

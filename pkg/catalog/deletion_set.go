@@ -3,16 +3,17 @@ package catalog
 import (
 	"maps"
 
-	"github.com/tidwall/btree"
-
+	"github.com/fanout-io/fanout/internal/sorted"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
+
+type deletions = sorted.Set[*catalogv1.Deletion]
 
 // deletionSet is the list of deletions, with what follows from it. A clean-up may list a million, so nothing that runs
 // for each of them reads the list.
 type deletionSet struct {
-	*btree.BTreeG[*catalogv1.Deletion]
-	unheld      *btree.BTreeG[*catalogv1.Deletion] // those that are to be propagated, and are not held
+	deletions
+	unheld      sorted.Set[*catalogv1.Deletion] // those that are to be propagated, and are not held
 	kinds       map[deletionKind]int
 	vanished    int                 // refs with a deletion that is to be propagated
 	lastRestore *catalogv1.Deletion // see Snapshot.LastRestore
@@ -24,12 +25,11 @@ type deletionKind struct {
 }
 
 func newDeletionSet() *deletionSet {
-	return &deletionSet{BTreeG: btree.NewBTreeGOptions(lessDeletion, treeOptions),
-		unheld: btree.NewBTreeGOptions(lessDeletion, treeOptions), kinds: map[deletionKind]int{}}
+	return &deletionSet{deletions: sorted.New(lessDeletion), unheld: sorted.New(lessDeletion), kinds: map[deletionKind]int{}}
 }
 
 func (s *deletionSet) Copy() *deletionSet {
-	return &deletionSet{s.BTreeG.Copy(), s.unheld.Copy(), maps.Clone(s.kinds), s.vanished, s.lastRestore}
+	return &deletionSet{s.deletions.Copy(), s.unheld.Copy(), maps.Clone(s.kinds), s.vanished, s.lastRestore}
 }
 
 func (s *deletionSet) Clear() { *s = *newDeletionSet() }
@@ -37,7 +37,7 @@ func (s *deletionSet) Clear() { *s = *newDeletionSet() }
 func (s *deletionSet) Set(d *catalogv1.Deletion) {
 	s.Delete(d)
 	s.count(d, 1)
-	s.BTreeG.Set(d)
+	s.deletions.Set(d)
 	if !d.Held && !d.Expires {
 		s.unheld.Set(d)
 	}
@@ -47,7 +47,7 @@ func (s *deletionSet) Set(d *catalogv1.Deletion) {
 }
 
 func (s *deletionSet) Delete(d *catalogv1.Deletion) {
-	if old, listed := s.BTreeG.Delete(d); listed {
+	if old, listed := s.deletions.Delete(d); listed {
 		s.unheld.Delete(old)
 		s.count(old, -1)
 	}

@@ -4,19 +4,18 @@ import (
 	"iter"
 	"strings"
 
-	"github.com/tidwall/btree"
-
+	"github.com/fanout-io/fanout/internal/sorted"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // recordSet has the records of a catalog, and their indexes. The trees share the packed records, and are copied on write.
 type recordSet struct {
-	byRef      *btree.BTreeG[packed]
-	byRevision *btree.BTreeG[packed] // then by ref
-	marked     *btree.BTreeG[packed] // like byRevision; see Snapshot.Marked
+	byRef      sorted.Set[packed]
+	byRevision sorted.Set[packed] // then by ref
+	marked     sorted.Set[packed] // like byRevision; see Snapshot.Marked
 	// whole has the records that are not packed: once without a rollout, and once for each of their rollouts. Only
 	// headquarters has the rollouts themselves, so other groups know the refs of a rollout from here.
-	whole *btree.BTreeG[wholeRecord]
+	whole sorted.Set[wholeRecord]
 	live  int // records that are not tombstones
 }
 
@@ -31,12 +30,12 @@ func newRecordSet() recordSet {
 		return x < y || x == y && a.key() < b.key()
 	}
 	return recordSet{
-		byRef:      btree.NewBTreeGOptions(func(a, b packed) bool { return a.key() < b.key() }, treeOptions),
-		byRevision: btree.NewBTreeGOptions(byRevision, treeOptions),
-		marked:     btree.NewBTreeGOptions(byRevision, treeOptions),
-		whole: btree.NewBTreeGOptions(func(a, b wholeRecord) bool {
+		byRef:      sorted.New(func(a, b packed) bool { return a.key() < b.key() }),
+		byRevision: sorted.New(byRevision),
+		marked:     sorted.New(byRevision),
+		whole: sorted.New(func(a, b wholeRecord) bool {
 			return a.rollout < b.rollout || a.rollout == b.rollout && a.key < b.key
-		}, treeOptions),
+		}),
 	}
 }
 
@@ -122,7 +121,7 @@ func (r *recordSet) of(repository string) iter.Seq[packed] {
 }
 
 // since yields the records of a tree by revision that have a higher one.
-func since(tree *btree.BTreeG[packed], revision uint64) iter.Seq[packed] {
+func since(tree sorted.Set[packed], revision uint64) iter.Seq[packed] {
 	return func(yield func(packed) bool) {
 		if revision+1 != 0 {
 			tree.Ascend(packed(head(Ref{}, revision+1, 0)), yield)

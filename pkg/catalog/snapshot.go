@@ -6,8 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/tidwall/btree"
-
+	"github.com/fanout-io/fanout/internal/sorted"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -15,7 +14,7 @@ import (
 // shared: read only.
 type Snapshot struct {
 	state
-	sums *btree.BTreeG[sumAt]
+	sums sorted.Set[sumAt]
 }
 
 // Position returns the position in headquarters' catalog. Its epoch is empty if nothing was founded or

@@ -6,8 +6,7 @@ import (
 	"strings"
 	"unique"
 
-	"github.com/tidwall/btree"
-
+	"github.com/fanout-io/fanout/internal/sorted"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -19,8 +18,8 @@ import (
 type Ledger struct {
 	group  string
 	at     *catalogv1.Position // of the catalog that the refs were compared with
-	byName *btree.BTreeG[*ownRef]
-	lanes  map[lane]*btree.BTreeG[*ownRef] // the newest first
+	byName sorted.Set[*ownRef]
+	lanes  map[lane]sorted.Set[*ownRef] // the newest first
 
 	revisions map[uint64]map[kind][]uint64  // by block; sorted, and repeated if refs share one
 	blocks    map[string]*treev1.PendingRef // by key
@@ -51,13 +50,13 @@ func newestFirst(x, y *ownRef) int {
 	return compareNames(x, y)
 }
 
-func sortedBy(compare func(x, y *ownRef) int) *btree.BTreeG[*ownRef] {
-	return btree.NewBTreeGOptions(func(x, y *ownRef) bool { return compare(x, y) < 0 }, btree.Options{NoLocks: true})
+func sortedBy(compare func(x, y *ownRef) int) sorted.Set[*ownRef] {
+	return sorted.New(func(x, y *ownRef) bool { return compare(x, y) < 0 })
 }
 
 // NewLedger returns the empty ledger of a site in a group.
 func NewLedger(group string) *Ledger {
-	return &Ledger{group: group, byName: sortedBy(compareNames), lanes: map[lane]*btree.BTreeG[*ownRef]{},
+	return &Ledger{group: group, byName: sortedBy(compareNames), lanes: map[lane]sorted.Set[*ownRef]{},
 		revisions: map[uint64]map[kind][]uint64{}, blocks: map[string]*treev1.PendingRef{}, stale: map[uint64]bool{}}
 }
 

@@ -9,12 +9,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/tidwall/btree"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/sorted"
 	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -124,7 +124,7 @@ type Table struct {
 	sites   map[string]*entry
 	pending map[string]map[string]*entry
 	indexes map[string]*index // by site; their blocks are also in pending
-	order   *btree.BTreeG[*entry]
+	order   sorted.Set[*entry]
 	budget  budget
 	cloned  map[string]string // see SetCloned
 	// groupsOf and newest are what the catalog had at the last update.
@@ -137,8 +137,7 @@ func NewTable(member func(site string) bool) *Table {
 		member: member, items: maxUpdateItems, budget: newBudget(), began: time.Now(),
 		used: map[string]*usage{}, indexes: map[string]*index{},
 		groups: map[string]*entry{}, sites: map[string]*entry{}, pending: map[string]map[string]*entry{},
-		order: btree.NewBTreeGOptions(func(a, b *entry) bool { return a.seq < b.seq },
-			btree.Options{NoLocks: true}),
+		order: sorted.New(func(a, b *entry) bool { return a.seq < b.seq }),
 	}
 }
 

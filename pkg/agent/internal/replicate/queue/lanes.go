@@ -1,8 +1,7 @@
 package queue
 
 import (
-	"github.com/tidwall/btree"
-
+	"github.com/fanout-io/fanout/internal/sorted"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
@@ -52,9 +51,9 @@ type entry struct {
 type lanes struct {
 	workers  int // for each priority
 	tickets  uint64
-	swept    int                            // keys of the sweep so far
-	ready    map[lane]*btree.BTreeG[entry]  // by ticket
-	overflow map[quota]*btree.BTreeG[entry] // keys of a repository that is as busy as it may be
+	swept    int                         // keys of the sweep so far
+	ready    map[lane]sorted.Set[entry]  // by ticket
+	overflow map[quota]sorted.Set[entry] // keys of a repository that is as busy as it may be
 	busy     map[quota]int
 }
 
@@ -65,7 +64,7 @@ type quota struct {
 }
 
 func newLanes() lanes {
-	return lanes{workers: Workers, ready: map[lane]*btree.BTreeG[entry]{}, overflow: map[quota]*btree.BTreeG[entry]{},
+	return lanes{workers: Workers, ready: map[lane]sorted.Set[entry]{}, overflow: map[quota]sorted.Set[entry]{},
 		busy: map[quota]int{}}
 }
 
@@ -178,15 +177,15 @@ func (ls *lanes) readmit(l lane, repository string) {
 }
 
 // put adds an entry to one of the lists in a map.
-func put[K comparable](lists map[K]*btree.BTreeG[entry], name K, e entry) {
+func put[K comparable](lists map[K]sorted.Set[entry], name K, e entry) {
 	if lists[name] == nil {
-		lists[name] = btree.NewBTreeGOptions(func(a, b entry) bool { return a.ticket < b.ticket }, btree.Options{NoLocks: true})
+		lists[name] = sorted.New(func(a, b entry) bool { return a.ticket < b.ticket })
 	}
 	lists[name].Set(e)
 }
 
 // drop removes an entry from one of the lists in a map, and reports whether it was there. No list stays empty.
-func drop[K comparable](lists map[K]*btree.BTreeG[entry], name K, e entry) (found bool) {
+func drop[K comparable](lists map[K]sorted.Set[entry], name K, e entry) (found bool) {
 	if list := lists[name]; list != nil {
 		if _, found = list.Delete(e); list.Len() == 0 {
 			delete(lists, name)

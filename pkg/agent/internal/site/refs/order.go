@@ -4,10 +4,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/tidwall/btree"
-
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/sorted"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
@@ -33,8 +32,8 @@ type position struct {
 func (p *position) ref() catalog.Ref { return catalog.Ref{Repository: p.repository, Tag: p.Tag} }
 
 // newOrder returns an empty order, sorted by repository and then oldest first.
-func newOrder() *btree.BTreeG[*position] {
-	return btree.NewBTreeGOptions(func(a, b *position) bool {
+func newOrder() sorted.Set[*position] {
+	return sorted.New(func(a, b *position) bool {
 		if c := strings.Compare(a.repository, b.repository); c != 0 {
 			return c < 0
 		}
@@ -42,7 +41,7 @@ func newOrder() *btree.BTreeG[*position] {
 			return b.Tag != ""
 		}
 		return a.Compare(b.Age) > 0
-	}, btree.Options{NoLocks: true})
+	})
 }
 
 // firstFrom returns the oldest release of a repository in the order. If it has none, that is the one of the next

@@ -4,17 +4,16 @@ import (
 	"iter"
 	"maps"
 
-	"github.com/tidwall/btree"
-
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/sorted"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // pendingRefs is the index of the entries that are pending. There may be a million, so no reader visits them under
 // Table.mu.
 type pendingRefs struct {
-	all     *btree.BTreeG[*treev1.PendingRef]  // by name; a copy is cheap
+	all     sorted.Set[*treev1.PendingRef]     // by name; a copy is cheap
 	changed map[catalog.Ref]*treev1.PendingRef // since the last TakeChanges
 	counts  map[string]int                     // by countedAs
 }
@@ -25,7 +24,7 @@ func refOf(p *treev1.PendingRef) catalog.Ref {
 
 func newPendingRefs() pendingRefs {
 	byName := func(x, y *treev1.PendingRef) bool { return refOf(x).Compare(refOf(y)) < 0 }
-	return pendingRefs{btree.NewBTreeGOptions(byName, btree.Options{NoLocks: true}),
+	return pendingRefs{sorted.New(byName),
 		map[catalog.Ref]*treev1.PendingRef{}, map[string]int{}}
 }
 

@@ -15,13 +15,13 @@ import (
 	"time"
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
-	"github.com/tidwall/btree"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/rename"
+	"github.com/fanout-io/fanout/internal/sorted"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -72,8 +72,8 @@ type Table struct {
 	// The entries with a note of each bounded kind.
 	seen, pushed, effort, lost *simplelru.LRU[catalog.Ref, struct{}]
 
-	order     *btree.BTreeG[*position] // see order.go
-	receiving bool                     // see ExpectOlder
+	order     sorted.Set[*position] // see order.go
+	receiving bool                  // see ExpectOlder
 	opened    time.Time
 
 	repairs  uint64           // the number of the last repair
