@@ -4,7 +4,7 @@
 // and settings, and the groups below; at headquarters also rollouts and delivery policies.
 //
 // The package is neither a store nor a protocol: it does no I/O, reads no clock, starts no goroutine and uses
-// no randomness. Time comes with the commands, and the machine's clock is the latest of them. pkg/tree
+// no randomness. Time comes with the commands, and the machine's clock follows them: see clock.go. pkg/tree
 // applies commands from a raft log; all others read snapshots.
 //
 // A Machine is not safe for concurrent use. A Snapshot is immutable, and any number of goroutines may read it
@@ -117,6 +117,8 @@ type Machine struct {
 	level uint32
 	// written is the time of the current command; zero if it has none.
 	written time.Time
+	// doubted means that the true time may be later than that.
+	doubted bool
 }
 
 // state is the replicated state. It points only to immutable values and copy-on-write trees, so it can be

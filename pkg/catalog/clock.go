@@ -3,27 +3,75 @@ package catalog
 import (
 	"time"
 
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// clockSlack is how much the clocks of two leaders may differ without consequences. Within it, time never
-// goes back.
-const clockSlack = 10 * time.Second
+const (
+	// clockSlack is how much the clocks of two leaders may differ without consequences. Within it, time never
+	// goes back.
+	clockSlack = 10 * time.Second
+	// clockLevel is the feature level from which the clock goes back if it is more than farAhead after a leader's time.
+	clockLevel, farAhead = 7, 10 * time.Minute
+)
 
-// setClock advances the machine's clock, which never goes back. A single command of a leader whose clock was
-// ahead would then stop it for hours. So from level 1 on, a leader's own time counts if it is clearly behind
-// the clock, see time.
+// setClock advances the machine's clock. A single command of a leader whose clock was ahead would stop it for as long.
+// So from level 1 on, a leader's own time counts if it is clearly behind the clock: see time. From clockLevel on, the
+// clock itself goes back.
 func (m *Machine) setClock(cmd *catalogv1.Command) {
-	m.written = time.Time{}
+	m.written, m.doubted = time.Time{}, m.level >= clockLevel && cmd.GetTimeDoubted()
 	t := cmd.GetTime()
 	if t == nil || !t.IsValid() {
 		return
 	}
-	if m.written = t.AsTime(); m.written.After(m.clock) {
+	switch m.written = t.AsTime(); {
+	case m.written.After(m.clock):
 		m.clock = m.written
+	case m.doubted: // a revocation with that time would miss the certificates since then
+		m.written = m.clock
+	case m.level >= clockLevel && m.clock.Sub(m.written) > farAhead:
+		m.turnClockBack(m.written)
 	}
+}
+
+// turnClockBack moves the clock, and all later times in rollouts, to just after now. Each second after now becomes a
+// nanosecond, so that rollouts and their steps keep their order. Records keep their times, since sites have them already.
+func (m *Machine) turnClockBack(now time.Time) {
+	back := func(t time.Time) time.Time { return now.Add(t.Sub(now) / time.Second) }
+	for _, r := range m.rollouts.Items() {
+		r = proto.CloneOf(r)
+		eachTime(r.ProtoReflect(), func(t *timestamppb.Timestamp) {
+			if t.AsTime().After(now) {
+				to := back(t.AsTime())
+				t.Seconds, t.Nanos = to.Unix(), int32(to.Nanosecond()) //nolint:gosec // less than a billion
+			}
+		})
+		m.rollouts.Set(r)
+	}
+	m.clock = back(m.clock).Add(1)
+}
+
+// eachTime visits the times in a message that has no maps of messages.
+func eachTime(msg protoreflect.Message, visit func(*timestamppb.Timestamp)) {
+	if t, ok := msg.Interface().(*timestamppb.Timestamp); ok {
+		visit(t)
+		return
+	}
+	msg.Range(func(field protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		switch {
+		case field.Message() == nil || field.IsMap():
+		case field.IsList():
+			for i := range v.List().Len() {
+				eachTime(v.List().Get(i).Message(), visit)
+			}
+		default:
+			eachTime(v.Message(), visit)
+		}
+		return true
+	})
 }
 
 // time returns the current command's time for records, deletions, conflicts and freezes. Rollouts use the

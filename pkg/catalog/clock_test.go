@@ -213,3 +213,23 @@ func TestClock_NeverGoesBack(t *testing.T) {
 		}
 	}
 }
+
+// TestClock_GoesBack: the clock returns from the future, unless the leader doubts its own.
+func TestClock_GoesBack(t *testing.T) {
+	now := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
+	ahead := now.AddDate(0, 0, 400)
+	for _, tc := range []struct {
+		level   uint32
+		doubted bool
+		at      time.Time
+		want    time.Time
+	}{
+		{7, false, now, now}, {6, false, now, ahead}, {7, true, now, ahead}, {7, false, ahead.Add(-time.Minute), ahead},
+	} {
+		c := newClocked(t, tc.level, ahead)
+		c.m.Apply(&catalogv1.Command{Time: timestamppb.New(tc.at), TimeDoubted: tc.doubted, Level: tc.level})
+		if got := c.m.Snapshot().Clock(); got.Sub(tc.want).Abs() > time.Second {
+			t.Errorf("%+v: the clock shows %s", tc, got)
+		}
+	}
+}

@@ -47,7 +47,7 @@ func (s *state) settleDue(r *catalogv1.Rollout, now time.Time) bool {
 func (e *edit) settleOld() bool {
 	var due []string
 	e.m.rollouts.Scan(func(r *catalogv1.Rollout) bool {
-		if e.m.settleDue(r, e.m.clock) {
+		if !e.m.doubted && e.m.settleDue(r, e.m.clock) {
 			due = append(due, r.Id)
 		}
 		return true

@@ -24,7 +24,7 @@ func (s *Snapshot) Position() *catalogv1.Position { return s.position }
 // Ancestors returns the ancestors of the position's epoch, oldest first.
 func (s *Snapshot) Ancestors() []*catalogv1.Ancestor { return s.ancestors }
 
-// Clock returns the machine's clock: the latest time of any command; zero before the first.
+// Clock returns the machine's clock: the latest time of any command, unless that was far ahead; zero before the first.
 func (s *Snapshot) Clock() time.Time { return s.clock }
 
 // Founded reports whether the catalog was founded here, so that the group is headquarters.

@@ -1797,7 +1797,8 @@ func (x *GroupSite) GetRegistryUrls() []string {
 // that it cannot decode.
 type Command struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// time is the proposer's time. The clock of the state machine advances to it, but never goes back.
+	// time is the proposer's time. The clock of the state machine advances to it. From feature level 7 on, the clock
+	// also goes back to it if it was far ahead.
 	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
 	// actor is the user or component on whose behalf the changes are made.
 	Actor string `protobuf:"bytes,2,opt,name=actor,proto3" json:"actor,omitempty"`
@@ -1806,6 +1807,9 @@ type Command struct {
 	// level selects the rules by which the entry is applied. It is the lowest feature level of the group's
 	// members when the leader wrote the entry. 0: the rules of the first release.
 	Level uint32 `protobuf:"varint,4,opt,name=level,proto3" json:"level,omitempty"`
+	// time_doubted means that the proposer does not believe its clock, so that the true time may be later. From feature
+	// level 7 on, such a command moves no time back, and settles no rollout because of its age.
+	TimeDoubted bool `protobuf:"varint,5,opt,name=time_doubted,json=timeDoubted,proto3" json:"time_doubted,omitempty"`
 	// checksum is a random ID. If it is set, each member reports the checksums of its state after this entry
 	// under this ID. Such an entry has no changes, so versions that do not know this field apply it in the same
 	// way.
@@ -1870,6 +1874,13 @@ func (x *Command) GetLevel() uint32 {
 		return x.Level
 	}
 	return 0
+}
+
+func (x *Command) GetTimeDoubted() bool {
+	if x != nil {
+		return x.TimeDoubted
+	}
+	return false
 }
 
 func (x *Command) GetChecksum() string {
@@ -8672,12 +8683,13 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\tGroupSite\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12#\n" +
 	"\rregistry_type\x18\x02 \x01(\tR\fregistryType\x12#\n" +
-	"\rregistry_urls\x18\x03 \x03(\tR\fregistryUrls\"\xb6\x01\n" +
+	"\rregistry_urls\x18\x03 \x03(\tR\fregistryUrls\"\xd9\x01\n" +
 	"\aCommand\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x123\n" +
 	"\achanges\x18\x03 \x03(\v2\x19.fanout.catalog.v1.ChangeR\achanges\x12\x14\n" +
-	"\x05level\x18\x04 \x01(\rR\x05level\x12\x1a\n" +
+	"\x05level\x18\x04 \x01(\rR\x05level\x12!\n" +
+	"\ftime_doubted\x18\x05 \x01(\bR\vtimeDoubted\x12\x1a\n" +
 	"\bchecksum\x18\n" +
 	" \x01(\tR\bchecksum\"\xcf\x13\n" +
 	"\x06Change\x120\n" +
