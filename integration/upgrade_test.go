@@ -39,7 +39,7 @@ var storageFormats = []struct {
 	{5, "9fe4409e591bf84bf0306eb6096f807f497991ec", true},
 	{6, "020d7aa742f7081a7505636c11f61a09106f61bc", true},
 	{6, "a52c61ef93b7a32ece8dbfc1031e631eb1fe69fd", true},
-	{7, "0585a924d205b692ef1552dc1718b06cb348d1a9", false},
+	{7, "0585a924d205b692ef1552dc1718b06cb348d1a9", true},
 }
 
 // Files that users of the first release have written.

@@ -117,7 +117,8 @@ var actions = map[string]string{
 	"harbor cutover": "TakeOver", "ca revoke": "Revoke", "ca revoke user": "Revoke", "ca unrevoke": "Revoke",
 	"seed export": "ReadSeed", "seed import": "ImportSeed",
 	"token create": "CreateToken", "token create --user": "CreateToken", "token delete": "DeleteToken",
-	"epoch accept": "AcceptEpoch", "audit": "Calls", "catalog save": "SaveCatalog", "catalog restore": "RestoreCatalog", "catalog adopt": "RestoreCatalog",
+	"clock accept": "AcceptClock", "epoch accept": "AcceptEpoch",
+	"audit": "Calls", "catalog save": "SaveCatalog", "catalog restore": "RestoreCatalog", "catalog adopt": "RestoreCatalog",
 }
 
 // verbOf returns what a command needs in a group.

@@ -15,11 +15,13 @@ import (
 	"net/url"
 	"sync"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/clock"
 )
 
 // Env is what an agent needs from its machine. All fields must be safe for concurrent use, and must not change
-// once the Env is in use. Only Proxy, DiskFault, Clock and WrapRegistry may be nil. The methods of a nil Env use the
-// real surroundings.
+// once the Env is in use. Only Proxy, DiskFault, MachineTime, Clock and WrapRegistry may be nil. The methods of a nil
+// Env use the real surroundings.
 type Env struct {
 	// Listen is like net.Listen, for the networks "tcp" and "unix".
 	Listen func(network, address string) (net.Listener, error)
@@ -32,8 +34,10 @@ type Env struct {
 	// DiskFault is called before operations on the store and on the raft log, with a label such as "meta.ref.put"
 	// or "raft.append". An error replaces the operation.
 	DiskFault func(op string) error
-	// Clock replaces the time of day. See Now.
-	Clock func() time.Time
+	// MachineTime replaces the clock of the machine.
+	MachineTime func() time.Time
+	// Clock judges the clock of the machine. nil means that it is always believed. See Now.
+	Clock *clock.Clock
 	// Rand is the source of jitter and shuffles. See Seeded.
 	Rand *rand.Rand
 	// NoSync turns fsync off. Data then survives a crash of the agent, but not one of the machine.
@@ -71,15 +75,6 @@ func (e *Env) OrReal() *Env {
 	return e
 }
 
-// Now returns the time of day for what other machines will read, such as a command. It can jump, so it is not for
-// measuring how long something takes.
-func (e *Env) Now() time.Time {
-	if e == nil || e.Clock == nil {
-		return time.Now()
-	}
-	return e.Clock()
-}
-
 // DialWithin returns a Dial that gives up after a timeout.
 func (e *Env) DialWithin(timeout time.Duration) func(ctx context.Context, network, address string) (net.Conn, error) {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -94,6 +89,7 @@ func (e *Env) Transport() *http.Transport {
 	return &http.Transport{
 		Proxy:               e.OrReal().Proxy,
 		DialContext:         e.DialWithin(10 * time.Second),
+		TLSClientConfig:     e.TLS(nil),
 		TLSHandshakeTimeout: 10 * time.Second,
 		IdleConnTimeout:     30 * time.Second,
 		ForceAttemptHTTP2:   true,

@@ -117,6 +117,7 @@ var Methods = map[string]Method{
 	adminService + "Lead":         {Agents: Members, Verb: Operate},
 	adminService + "ForgetGroup":  {Agents: Members | Above, Verb: Operate},
 	adminService + "AcceptEpoch":  {Agents: Members, Verb: Operate},
+	adminService + "AcceptClock":  {Verb: Operate},
 	adminService + "Revoke":       {Agents: Members, Verb: Operate, VerbOf: revokeVerb},
 	adminService + "CreateToken":  {Agents: Members, Verb: Operate, VerbOf: tokenVerb},
 	adminService + "TakeOver":     {Agents: Members, Verb: Administer},

@@ -324,6 +324,10 @@ func (f *actors) actsOnGroups() []act {
 			}
 			return named([]*joined{f.gd}, "Thawed", "by alice")
 		}},
+		{method: "AcceptClock", event: "ClockAccepted", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
+			_, err := c.AcceptClock(ctx, &adminv1.AcceptClockRequest{})
+			return err
+		}},
 		// There is no other epoch to accept.
 		{method: "AcceptEpoch", at: f.gd, call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.AcceptEpoch(ctx, &adminv1.AcceptEpochRequest{})

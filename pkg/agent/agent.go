@@ -189,7 +189,7 @@ func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
 		return nil, err
 	}
 	a := emptyAgent(cfg, opts)
-	if a.Identity, err = setup.LoadIdentity(cfg, false, a.Logger); err != nil {
+	if a.Identity, err = setup.LoadIdentity(a.env, cfg, false, a.Logger); err != nil {
 		return nil, err
 	}
 	a.embedded = &hostedRegistry{config: cfg, env: a.env, identity: a.Identity, logger: a.Logger, agent: func() *Agent { return a }}

@@ -159,9 +159,10 @@ func (e *hostedRegistry) keepRoles(ctx context.Context, m *member.Member) {
 		if table := cmp.Or(m.Catalog().Access(), none); known && !proto.Equal(table, stored) {
 			e.lastRoles.Store(table)
 			data, err := protojson.Marshal(table)
-			if stored = table; err != nil || atomicfile.Replace(path, data, 0o600) != nil {
-				stored, _ = nil, os.Remove(path) // the old file may admit somebody who is revoked now
-				again = time.After(time.Minute)
+			stored = table
+			if err != nil || atomicfile.Replace(path, data, 0o600) != nil {
+				_ = os.Remove(path) // the old file may admit somebody who is revoked now
+				stored, again = nil, time.After(time.Minute)
 			}
 		}
 		select {

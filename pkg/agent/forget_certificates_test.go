@@ -6,6 +6,8 @@ import (
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/identity"
 )
 
 // TestForget_EndsRenewal: headquarters knows neither a forgotten site nor one that has never attached. Only the second
@@ -37,4 +39,17 @@ func testForgetEndsRenewal(t *testing.T) {
 	_, err = f.hq.admin.Revoke(t.Context(), &adminv1.RevokeRequest{Group: "hq/shop", Site: "shop", Undo: true})
 	must(t, err)
 	shop.attached()
+}
+
+// A restored headquarters may renew a certificate before it learns of its revocation.
+func TestRenewal_KeepsTheTimeOfIssue(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		f := newIssuing(t, time.Minute)
+		shop := f.join("hq/shop", "shop")
+		first := shop.Identity.Certificate().Leaf
+		time.Sleep(2 * f.life)
+		if now := shop.Identity.Certificate().Leaf; !now.NotAfter.After(time.Now()) || !identity.IssuedAt(now).Equal(identity.IssuedAt(first)) {
+			t.Errorf("it ends at %s, and counts as issued at %s; the first one at %s", now.NotAfter, identity.IssuedAt(now), identity.IssuedAt(first))
+		}
+	})
 }

@@ -11,7 +11,7 @@ import (
 
 // guard returns the guard of the calls that arrive on one way.
 func (a *Agent) guard(way guard.Way) *guard.Guard {
-	return &guard.Guard{Group: a.Config.Group, Way: way, TLS: a.Identity != nil, Tables: tables{a}, Log: a.Calls,
+	return &guard.Guard{Group: a.Config.Group, Env: a.env, Way: way, TLS: a.Identity != nil, Tables: tables{a}, Log: a.Calls,
 		Understand: a.understand, Ready: a.member.CheckRoles}
 }
 

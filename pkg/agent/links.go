@@ -16,7 +16,7 @@ import (
 
 // openPeers prepares the connections to other agents, and the meter that counts their bytes.
 func (a *Agent) openPeers() (err error) {
-	if a.meter, err = traffic.OpenMeter(a.Store.Store, a.Logger); err != nil {
+	if a.meter, err = traffic.OpenMeter(a.env, a.Store.Store, a.Logger); err != nil {
 		return err
 	}
 	a.Peers = peers.NewPeers(a.env, a.Identity, a.Config.Group, a.countedTo, func(addr string, c net.Conn) net.Conn {
@@ -54,7 +54,7 @@ func (a *Agent) buildLinks() error {
 		return 0
 	}
 	a.links = &traffic.Site{
-		Config: a.Config, Node: a.member, Meter: a.meter, Capacity: a.sites.Fetcher.LinkRate, Logger: a.Logger,
+		Config: a.Config, Env: a.env, Node: a.member, Meter: a.meter, Capacity: a.sites.Fetcher.LinkRate, Logger: a.Logger,
 		Backlog: &traffic.Backlog{Refs: a.refs, Desired: a.desired, Store: a.Store.Store},
 		Limits:  func() (download, upload int64) { return bits(a.download), bits(a.upload) },
 	}

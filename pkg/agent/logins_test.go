@@ -40,7 +40,8 @@ func TestLogins(t *testing.T) { inWorld(t, testLogins) }
 func testLogins(t *testing.T) {
 	issuer := logintest.NewAt(t, listen(t))
 	issuer.Person(time.Hour, "carol@example.com", "release")
-	s := runSecured(t, func(c *config.Config) { c.OIDC = config.OIDC{Issuer: issuer.URL, ClientID: logintest.ClientID} })
+	s := runSecuredAs(t, identity.ID{Group: "hq", Site: "hq-a"}, // a group without a parent would wait for its roles
+		func(c *config.Config) { c.OIDC = config.OIDC{Issuer: issuer.URL, ClientID: logintest.ClientID} })
 	conn := s.bearer()
 	admin := adminv1.NewAdminServiceClient(conn)
 	for name, tt := range map[string]struct{ token, want string }{

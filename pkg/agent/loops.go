@@ -3,6 +3,8 @@ package agent
 import (
 	"context"
 	"sync"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/timesync"
 )
 
 // loop runs a part of the agent until ctx ends.
@@ -13,6 +15,12 @@ func (a *Agent) loops() []loop {
 	loops := []loop{
 		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.rollouts.Run, a.applyInitialAccess, a.watchFaults,
 		func(ctx context.Context) { a.Events.ReportContacts(ctx, a.Node, a.Config.Group) },
+	}
+	if a.env.Clock != nil {
+		checker := &timesync.Checker{
+			Config: a.Config, Clock: a.env.Clock, Node: a.member, Router: a.router, Changed: a.clockChanged, Logger: a.Logger,
+		}
+		loops = append(loops, checker.Run)
 	}
 	if !a.Config.Headquarters() {
 		loops = append(loops, a.links.Run)
@@ -31,6 +39,14 @@ func (a *Agent) loops() []loop {
 			a.auditor.ScrubForever)
 	}
 	return loops
+}
+
+// clockChanged reports a new judgment of the clock, and closes the connections whose certificates have ended by it.
+func (a *Agent) clockChanged() {
+	a.report.Set()
+	if a.Identity != nil {
+		a.Identity.Recheck()
+	}
 }
 
 // runWithCatalog runs the parts that act on the catalog, from when the log is replayed until ctx ends.

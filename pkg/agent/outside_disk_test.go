@@ -171,7 +171,7 @@ func TestDamage_GroupNeedsTheLog(t *testing.T) {
 			s.kill()
 			s.damage("raft/raft.db", "zeros")
 			s.start()
-			s.notReady("can't do without it", "create the group again")
+			s.notReady("can't do without it", "Damaged files")
 			s.shows("app/web:1", one)
 			_, err := os.Stat(s.dir + "/data/raft/raft.db")
 			must(t, err)

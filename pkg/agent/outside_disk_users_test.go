@@ -74,9 +74,9 @@ func testDamageLoginsStillApply(t *testing.T) {
 	hq.linkTo(city).Heal()
 	eventually(t, "users are accepted again", func() error { return members(valid) })
 
-	city.stop()
 	hq.stop()
 	time.Sleep(10 * time.Minute)
+	city.stop()
 	city.start()
 	city.notReady("certificate")
 	if must(t, says(city.log.String(), "the certificate is not valid")); !onlyValidPulls() {

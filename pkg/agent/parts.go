@@ -51,7 +51,7 @@ func (a *Agent) build() error {
 	if file, ok := a.opts.Configuration.(fmt.Stringer); ok {
 		a.explainer.ConfigFile = file.String()
 	}
-	a.Events = telemetry.NewEvents(a.Config.Site, a.explainer.Summarize)
+	a.Events = telemetry.NewEvents(a.env, a.Config.Site, a.explainer.Summarize)
 	if err := errors.Join(a.claimNames(), a.buildSources(neighbors), a.buildHistory()); err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 		Upload: a.upload, Deltas: a.deltas, Logger: a.Logger, Registerer: a.Metrics,
 	})
 	a.throttle = &budgets.Throttle{
-		Config: a.Config, Node: a.member, Fetcher: a.sites.Fetcher, Server: a.transfer, Report: a.report,
+		Config: a.Config, Env: a.env, Node: a.member, Fetcher: a.sites.Fetcher, Server: a.transfer, Report: a.report,
 		Queue: a.queue, Logger: a.Logger,
 	}
 	return err
@@ -108,11 +108,11 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 
 func (a *Agent) buildHistory() (err error) {
 	a.history, err = history.Open(history.Deps{
-		Config: a.Config, Registry: a.registry, Store: a.Store, Desired: a.desired, Refs: a.refs, Watch: a.Node.Watch,
+		Config: a.Config, Env: a.env, Registry: a.registry, Store: a.Store, Desired: a.desired, Refs: a.refs, Watch: a.Node.Watch,
 		NoteMissing: a.explainer.NoteMissing, Report: a.report, Events: a.Events, Logger: a.Logger,
 	})
 	a.overview = overview.New(overview.Deps{
-		Config: a.Config, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,
+		Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,
 		History: a.history, Store: a.Store, Router: a.router, Explainer: a.explainer,
 		Compare: func(ref catalog.Ref) { a.queue.AddUnlessWaiting(queue.KeyOf(ref)) },
 	})
@@ -142,7 +142,7 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 		Underway: underway.AddDigests, Explainer: a.explainer, Changed: a.report, Events: a.Events, Logger: a.Logger,
 	}
 	a.publisher, err = publish.Open(publish.Deps{
-		Config: a.Config, Registry: a.registry, Checks: a.Checks, Content: a.content, Store: a.Store, Desired: a.desired,
+		Config: a.Config, Env: a.env, Registry: a.registry, Checks: a.Checks, Content: a.content, Store: a.Store, Desired: a.desired,
 		Refs: a.refs, Node: a.member, History: a.history, Deliverer: a.deliverer, Queue: a.queue,
 		Policies: a.faults.Policies, Promotions: promotions, HasRemoved: a.purger.HasRemoved,
 		Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,

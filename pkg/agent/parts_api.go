@@ -37,7 +37,7 @@ func (a *Agent) buildRollouts(promotions *desired.Promotions) (err error) {
 // buildAdmin creates the parts that answer people and other agents.
 func (a *Agent) buildAdmin() (err error) {
 	authority := &issuer.Issuer{
-		Config: a.Config, Identity: a.Identity, Node: a.member, Peers: a.Peers, Calls: a.Calls, Events: a.Events, Logger: a.Logger,
+		Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Peers: a.Peers, Calls: a.Calls, Events: a.Events, Logger: a.Logger,
 	}
 	a.doctor = &diagnose.Doctor{
 		Config: a.Config, File: a.opts.Configuration, Env: a.env, Identity: a.Identity, Login: a.Login, Node: a.member,
@@ -71,7 +71,7 @@ func (a *Agent) buildAdmin() (err error) {
 // buildAdminServers creates the admin service for each kind of caller: the agent itself, its listeners, and the tunnel.
 func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 	why := &diagnose.Why{
-		Config: a.Config, Node: a.member, Overview: a.overview, Registry: a.registry, Checks: a.Checks, Desired: a.desired,
+		Config: a.Config, Env: a.env, Node: a.member, Overview: a.overview, Registry: a.registry, Checks: a.Checks, Desired: a.desired,
 		Refs: a.refs, Explainer: a.explainer, Content: a.content, Fetcher: a.sites.Fetcher,
 		Compare: func(ref catalog.Ref) { a.queue.Add(queue.KeyOf(ref)) },
 	}
@@ -82,31 +82,31 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 	server := func(base *admin.Base) *admin.Server {
 		groups := &admin.GroupHandlers{Base: base, Publisher: a.publisher}
 		publishing := &admin.PublishHandlers{
-			Base: base, Env: a.env, Registry: a.registry, Desired: a.desired, Refs: a.refs, Queue: a.queue,
+			Base: base, Registry: a.registry, Desired: a.desired, Refs: a.refs, Queue: a.queue,
 			Content: a.content, History: a.history, Pins: a.pins, Publisher: a.publisher,
 			Groups: groups, Explainer: a.explainer, Tracer: a.spans(),
 		}
 		planner := &promotion.Planner{
-			Config: a.Config, Node: a.member, Router: a.router, Registry: a.registry, Content: a.content,
+			Config: a.Config, Env: a.env, Node: a.member, Router: a.router, Registry: a.registry, Content: a.content,
 			Desired: a.desired, Faults: a.faults, Names: a.Names, Publisher: a.publisher, Doctor: a.doctor,
 			Overview: a.overview, Explainer: a.explainer, Events: a.Events,
 			Look: publishing.LookAt, Publish: publishing.PublishAt,
 		}
 		return &admin.Server{
 			AccessHandlers: &admin.AccessHandlers{
-				Base: base, Env: a.env, Identity: a.Identity, CallLog: a.Calls, Issuer: authority, Groups: groups,
+				Base: base, Identity: a.Identity, CallLog: a.Calls, Issuer: authority, Groups: groups,
 			},
-			CatalogHandlers: &admin.CatalogHandlers{Base: base, Env: a.env, Desired: a.desired, Faults: a.faults},
+			CatalogHandlers: &admin.CatalogHandlers{Base: base, Desired: a.desired, Faults: a.faults},
 			EventHandlers:   &admin.EventHandlers{Base: base},
 			GroupHandlers:   groups,
 			LinkHandlers:    &admin.LinkHandlers{Base: base, Commands: commands, Traffic: a.links},
 			PublishHandlers: publishing,
 			RecordHandlers: &admin.RecordHandlers{
-				Base: base, Env: a.env, Registry: a.registry, Desired: a.desired, Content: a.content, Sites: a.sites,
+				Base: base, Registry: a.registry, Desired: a.desired, Content: a.content, Sites: a.sites,
 				Auditor: a.auditor, Publisher: a.publisher, Explainer: a.explainer, Tracer: a.spans(),
 			},
 			RolloutHandlers: &admin.RolloutHandlers{
-				Base: base, Env: a.env, Planner: planner, Releases: releases, Tracer: a.spans(),
+				Base: base, Planner: planner, Releases: releases, Tracer: a.spans(),
 			},
 			SiteHandlers: &admin.SiteHandlers{
 				Base: base, AgentVersion: a.Version, Auditor: a.auditor, Checks: a.doctor, Expiry: a.expiry,
@@ -118,7 +118,7 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 		}
 	}
 	base := admin.Base{
-		Config: a.Config, Node: a.member, Router: a.router, Overview: a.overview, Events: a.Events, Logger: a.Logger,
+		Config: a.Config, Env: a.env, Node: a.member, Router: a.router, Overview: a.overview, Events: a.Events, Logger: a.Logger,
 		TLS: a.Identity != nil,
 	}
 	local, tunnel := base, base

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -113,7 +114,7 @@ func (a *Agent) checks() map[string]string {
 		noRoot += ": " + wording.OneLine(why)
 	}
 	if a.Identity != nil {
-		checks["certificate"] = cmp.Or(certificateProblem(a.Identity), "ok")
+		checks["certificate"] = cmp.Or(certificateProblem(a.env, a.Identity), "ok")
 	}
 	check("raft", roster.Root != "", noRoot)
 	if a.Node.Removed() {
@@ -141,14 +142,14 @@ func (a *Agent) checks() map[string]string {
 }
 
 // certificateProblem returns why this site's certificate is not valid now, or "".
-func certificateProblem(id *identity.Source) string {
+func certificateProblem(e *env.Env, id *identity.Source) string {
 	if id == nil {
 		return ""
 	}
-	if end := id.NotAfter(); !time.Now().Before(end) {
+	if end := id.NotAfter(); !e.Now().Before(end) {
 		return wording.CertificateEnded(end)
 	}
-	return diagnose.ClockBehind(id, time.Now())
+	return diagnose.ClockBehind(id, e.Now())
 }
 
 // hasReported reports whether this site has reported on its replayed catalog. Until then, commands know nothing of it.

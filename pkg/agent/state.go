@@ -54,6 +54,7 @@ func (a *Agent) openState() (err error) {
 	if a.desired, err = desired.New(cfg, a.Node.Catalog); err != nil {
 		return err
 	}
+	a.desired.Env = a.env
 	a.desired.Few, a.queue.Backlog = env.Bound(a.env, a.desired.Few), env.Bound(a.env, a.queue.Backlog)
 	rules := naming.RenameRules(cfg.Registry.Names.List())
 	a.Store.Name = rules.Name

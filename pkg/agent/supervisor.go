@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/standby"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/datadir"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/timesync"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -26,12 +29,12 @@ import (
 const (
 	// registryDelay is how long the embedded registry waits for the first start of its agent.
 	registryDelay = 2 * time.Second
-	// mostStartPause bounds the pause between two starts, unless a start itself takes long.
-	mostStartPause = 10 * time.Second
+	// maxStartPause bounds the pause between two starts, unless a start itself takes long.
+	maxStartPause = 10 * time.Second
 )
 
-// Supervisor runs a site on a machine that nobody looks after. It repairs the data directory and starts the agent. While
-// the disk does not allow that, it says why and tries again. An embedded registry serves all the time.
+// Supervisor runs a site on a machine that nobody looks after. It owns the clock, repairs the data directory and starts the
+// agent. While the disk does not allow that, it says why and tries again. An embedded registry serves all the time.
 type Supervisor struct {
 	opts     Options
 	logger   *slog.Logger
@@ -51,15 +54,18 @@ func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) 
 	if err := setup.Check(cfg, true); err != nil {
 		return nil, err
 	}
-	opts.Env = opts.Env.OrReal()
+	opts.Env = opts.Env.WithClock(filepath.Join(cfg.DataDir, "clock"))
 	s = &Supervisor{opts: opts, logger: siteLogger(cfg, opts), serving: make(chan struct{})}
 	s.setServing = sync.OnceFunc(func() { close(s.serving) })
 	s.config.Store(cfg)
-	if s.identity, err = setup.LoadIdentity(cfg, true, s.logger); err != nil {
+	if s.identity, err = setup.LoadIdentity(opts.Env, cfg, true, s.logger); err != nil {
 		return nil, err
 	}
-	if why := certificateProblem(s.identity); why != "" {
-		s.logger.Warn("the certificate is not valid by the clock of this machine", "reason", why)
+	if t := timesync.LastKnown(cfg, s.identity, opts.Env.Machine()); !t.IsZero() {
+		opts.Env.Clock.Assume(t)
+	}
+	if why := certificateProblem(opts.Env, s.identity); why != "" {
+		s.logger.Warn("the certificate is not valid now", "reason", why)
 	}
 	s.embedded = &hostedRegistry{config: cfg, env: opts.Env, identity: s.identity, logger: s.logger, agent: s.Agent}
 	return s, nil
@@ -92,7 +98,7 @@ func (s *Supervisor) Reload(cfg *config.Config) error {
 	return err
 }
 
-// Run runs the site until ctx ends, and then returns nil. It returns an error against which it is of no use to wait.
+// Run runs the site until ctx ends, and then returns nil. It returns an error that a retry can't fix.
 func (s *Supervisor) Run(ctx context.Context) error {
 	defer s.embedded.close()
 	cfg := s.config.Load()
@@ -129,7 +135,7 @@ func (s *Supervisor) runRegistry(ctx context.Context) error {
 func (s *Supervisor) runAgents(ctx context.Context) error {
 	stopStandby := func() {}
 	defer func() { stopStandby() }()
-	for pause, standing := time.Second, false; ; pause = min(2*pause, mostStartPause) {
+	for pause, standing := time.Second, false; ; pause = min(2*pause, maxStartPause) {
 		cfg, began := s.config.Load(), time.Now()
 		a, err := s.open(cfg)
 		took := time.Since(began)
@@ -158,7 +164,8 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			}
 			stopStandby, standing = stop, true
 		}
-		if s.setServing(); !wait.Sleep(ctx, max(pause, min(5*took, time.Minute))) {
+		s.setServing()
+		if !wait.Sleep(ctx, max(pause, min(5*took, time.Minute))) {
 			return nil
 		}
 	}
@@ -170,6 +177,9 @@ func (s *Supervisor) open(cfg *config.Config) (a *Agent, err error) {
 	incarnation, err := datadir.Repair(cfg, s.logger)
 	if err != nil {
 		return nil, err
+	}
+	if os.MkdirAll(cfg.DataDir, 0o750) == nil { // otherwise the agent reports it
+		_ = a.env.Clock.Save() // before a database gets a date from a wrong clock
 	}
 	return a, a.open(incarnation)
 }
@@ -203,10 +213,5 @@ func (s *Supervisor) toReport() (_ *treev1.Trouble, members []string) {
 	if err == nil {
 		return nil, nil
 	}
-	for _, m := range a.Node.Catalog().Members() {
-		if m.GetSite() != a.Config.Site && m.GetFabricAddress() != "" {
-			members = append(members, m.GetFabricAddress())
-		}
-	}
-	return standby.Explain(a.Config, err), members
+	return standby.Explain(a.Config, err), a.member.OtherAddresses()
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
 	"github.com/spiffe/go-spiffe/v2/svid/x509svid"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/hosts"
 )
 
@@ -34,6 +35,7 @@ const (
 // between it and the trusted ones, and all trusted ones, which have signed themselves.
 type Authority struct {
 	*authority
+	env     *env.Env
 	changed time.Time
 	retired []*x509.Certificate
 }
@@ -41,15 +43,24 @@ type Authority struct {
 // LoadAuthority reads the authority in a directory that InitCA has created, or into which an intermediate
 // authority was put.
 func LoadAuthority(dir, trustDomain string) (*Authority, error) {
+	return loadAuthority(nil, dir, trustDomain)
+}
+
+// LoadAuthority loads an authority with the trust domain and the clock of this identity.
+func (s *Source) LoadAuthority(dir string) (*Authority, error) {
+	return loadAuthority(s.files.Env, dir, s.files.TrustDomain)
+}
+
+func loadAuthority(e *env.Env, dir, trustDomain string) (*Authority, error) {
 	fi, err := os.Stat(filepath.Join(dir, CACertFile))
 	if err != nil {
 		return nil, fmt.Errorf("loading authority: %w", err)
 	}
-	ca, err := loadCA(dir, trustDomain, time.Now())
+	ca, err := loadCA(dir, trustDomain, e.Now())
 	if err != nil {
 		return nil, fmt.Errorf("loading authority: %w", err)
 	}
-	a := &Authority{authority: ca, changed: fi.ModTime()}
+	a := &Authority{authority: ca, env: e, changed: fi.ModTime()}
 	file := filepath.Join(dir, RetiredFile)
 	old, err := readPEM("retired CA", file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -83,8 +94,18 @@ func (a *Authority) Issue(id ID, key crypto.PublicKey, at time.Time, ttl time.Du
 func (a *Authority) IssueWithHosts(
 	id ID, list []string, key crypto.PublicKey, at time.Time, ttl time.Duration,
 ) ([]*x509.Certificate, error) {
+	return a.issue(id, list, key, at, at, ttl)
+}
+
+// Renew is Issue for the key and the hosts of an earlier certificate. The new one counts as issued when that one was. So a
+// revocation that headquarters learns only later, as after a restore, covers it too.
+func (a *Authority) Renew(id ID, old *x509.Certificate, at time.Time, ttl time.Duration) ([]*x509.Certificate, error) {
+	return a.issue(id, hosts.Of(old), old.PublicKey, IssuedAt(old), at, ttl)
+}
+
+func (a *Authority) issue(id ID, list []string, key crypto.PublicKey, issued, at time.Time, ttl time.Duration) ([]*x509.Certificate, error) {
 	names, ips := hosts.Split(list)
-	der, err := sign(a.authority, id, IssueOptions{DNS: names, IPs: ips}, key, at, at.Add(ttl))
+	der, err := sign(a.authority, id, IssueOptions{DNS: names, IPs: ips}, key, issued, at, at.Add(ttl))
 	if err != nil {
 		return nil, fmt.Errorf("issuing certificate: %w", err)
 	}
@@ -108,7 +129,7 @@ func (a *Authority) Verify(chain []*x509.Certificate) (ID, error) {
 		return ID{}, fmt.Errorf("%w: %q, want %q", ErrTrustDomain, td, a.td.Name())
 	}
 	bundle := x509bundle.FromX509Authorities(a.td, append(Trusted(a.all), a.retired...))
-	return id, verifyChain(chain, bundle, beforeEnd(chain[0], time.Now()))
+	return id, verifyChain(chain, bundle, beforeEnd(chain[0], timeFor(a.env, chain[0])))
 }
 
 // beforeEnd returns now, or the end of a certificate if that was earlier.

@@ -136,7 +136,7 @@ func Issue(caDir string, id ID, o IssueOptions) error {
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
-	der, err := sign(ca, id, o, key.Public(), now, notAfter)
+	der, err := sign(ca, id, o, key.Public(), now, now, notAfter)
 	if err != nil {
 		return fmt.Errorf("issuing certificate: %w", err)
 	}
@@ -290,7 +290,7 @@ func checkOutDir(dir string, ca *authority) ([]byte, error) {
 		ErrExists)
 }
 
-func sign(ca *authority, id ID, o IssueOptions, pub crypto.PublicKey, now, notAfter time.Time) ([]byte, error) {
+func sign(ca *authority, id ID, o IssueOptions, pub crypto.PublicKey, issued, now, notAfter time.Time) ([]byte, error) {
 	uri, err := id.URI(ca.td.Name())
 	if err != nil {
 		return nil, err
@@ -305,12 +305,12 @@ func sign(ca *authority, id ID, o IssueOptions, pub crypto.PublicKey, now, notAf
 		URIs:        []*url.URL{u},
 		DNSNames:    o.DNS,
 		IPAddresses: o.IPs,
-	}, pub, now, notAfter)
+	}, pub, issued, now, notAfter)
 }
 
 // signLeaf completes and signs a certificate. It is valid only while the authority is.
-func signLeaf(ca *authority, c *x509.Certificate, pub crypto.PublicKey, now, notAfter time.Time) (der []byte, err error) {
-	if c.SerialNumber, err = newSerial(now); err != nil {
+func signLeaf(ca *authority, c *x509.Certificate, pub crypto.PublicKey, issued, now, notAfter time.Time) (der []byte, err error) {
+	if c.SerialNumber, err = newSerial(issued); err != nil {
 		return nil, err
 	}
 	c.NotBefore, c.NotAfter = now.Add(-backdate), notAfter
@@ -350,8 +350,8 @@ func newSerial(now time.Time) (*big.Int, error) {
 	return new(big.Int).SetBytes(b), nil
 }
 
-// IssuedAt returns when a certificate was issued. That is later than NotBefore, which makes up for slow clocks;
-// for certificates of other tools, NotBefore is all that is known.
+// IssuedAt returns when a certificate was issued, or the first one of which it is a renewal. NotBefore differs from that;
+// but for certificates of other tools, NotBefore is all that is known.
 func IssuedAt(c *x509.Certificate) time.Time {
 	if b := c.SerialNumber.Bytes(); len(b) == len(serialMark)+15 && bytes.HasPrefix(b, serialMark) {
 		at := append([]byte{0, 0}, b[len(serialMark):][:6]...)

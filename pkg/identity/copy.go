@@ -9,6 +9,8 @@ import (
 	"os"
 	"slices"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/env"
 )
 
 // AuthorityFiles are the files of an authority, with which another agent can issue certificates, too.
@@ -29,15 +31,24 @@ func (a *Authority) Files() (AuthorityFiles, error) {
 
 // ParseAuthority reads an authority from its files, which were changed at a given time.
 func ParseAuthority(f AuthorityFiles, trustDomain string, changed time.Time) (*Authority, error) {
+	return parseAuthority(nil, f, trustDomain, changed)
+}
+
+// ParseAuthority parses an authority with the trust domain and the clock of this identity.
+func (s *Source) ParseAuthority(f AuthorityFiles, changed time.Time) (*Authority, error) {
+	return parseAuthority(s.files.Env, f, s.files.TrustDomain, changed)
+}
+
+func parseAuthority(e *env.Env, f AuthorityFiles, trustDomain string, changed time.Time) (*Authority, error) {
 	pair, err := tls.X509KeyPair(f.Certificates, f.Key)
 	if err != nil {
 		return nil, fmt.Errorf("reading authority: %w: %w", ErrKeyMismatch, err)
 	}
-	ca, err := newAuthority(CACertFile, f.Certificates, pair, trustDomain, time.Now())
+	ca, err := newAuthority(CACertFile, f.Certificates, pair, trustDomain, e.Now())
 	if err != nil {
 		return nil, fmt.Errorf("reading authority: %w", err)
 	}
-	a := &Authority{authority: ca, changed: changed}
+	a := &Authority{authority: ca, env: e, changed: changed}
 	if len(f.Retired) > 0 {
 		if a.retired, err = parseCerts(f.Retired); err != nil {
 			return nil, fmt.Errorf("reading authority: %s: %w", RetiredFile, err)

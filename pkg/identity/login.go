@@ -40,7 +40,7 @@ func LoginClientTLS(caFile, trustDomain, protocol string, allow func(ID) error) 
 		NextProtos:         []string{protocol},
 		InsecureSkipVerify: true, // only the check of host names; VerifyConnection verifies the chain
 		VerifyConnection: func(cs tls.ConnectionState) error {
-			if err := verifyPeer(cs, bundle, allow); err != nil {
+			if err := verifyPeer(nil, cs, bundle, allow); err != nil {
 				return err
 			}
 			if cs.NegotiatedProtocol != protocol {

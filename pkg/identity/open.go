@@ -7,9 +7,10 @@ import (
 	"encoding/hex"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/spiffe/go-spiffe/v2/bundle/x509bundle"
+
+	"github.com/fanout-io/fanout/internal/env"
 )
 
 // OpenServerTLS returns the configuration for clients that have no certificate yet. They can recognise this
@@ -36,14 +37,14 @@ func (s *Source) OpenServerTLS(protocol string) *tls.Config {
 // of authorities (see KeySum): the server's certificate must be from one of these, and have an ID that allow
 // accepts.
 func PinnedTLS(protocol string, sums [][]byte, allow func(ID) error) *tls.Config {
-	return openClientTLS(protocol, allow, func(chain []*x509.Certificate) (*x509bundle.Bundle, error) {
+	return openClientTLS(nil, protocol, allow, func(chain []*x509.Certificate) (*x509bundle.Bundle, error) {
 		return pinned(chain, sums)
 	})
 }
 
 // OpenClientTLS returns the configuration of a client that shows no certificate, because its own has ended.
 func (s *Source) OpenClientTLS(protocol string, allow func(ID) error) *tls.Config {
-	return openClientTLS(protocol, allow, func([]*x509.Certificate) (*x509bundle.Bundle, error) {
+	return openClientTLS(s.files.Env, protocol, allow, func([]*x509.Certificate) (*x509bundle.Bundle, error) {
 		return s.current().bundle, nil
 	})
 }
@@ -55,12 +56,12 @@ func VerifyPinned(chain []*x509.Certificate, sums [][]byte) (id ID, trustDomain 
 	if err != nil {
 		return ID{}, "", err
 	}
-	err = verifyPeer(tls.ConnectionState{PeerCertificates: chain}, bundle, func(of ID) error { id = of; return nil })
+	err = verifyPeer(nil, tls.ConnectionState{PeerCertificates: chain}, bundle, func(of ID) error { id = of; return nil })
 	return id, bundle.TrustDomain().Name(), err
 }
 
 func openClientTLS(
-	protocol string, allow func(ID) error, trusted func([]*x509.Certificate) (*x509bundle.Bundle, error),
+	e *env.Env, protocol string, allow func(ID) error, trusted func([]*x509.Certificate) (*x509bundle.Bundle, error),
 ) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
@@ -71,7 +72,7 @@ func openClientTLS(
 			if err != nil {
 				return fmt.Errorf("verifying peer: %w", err)
 			}
-			return verifyPeer(cs, bundle, allow)
+			return verifyPeer(e, cs, bundle, allow)
 		},
 		SessionTicketsDisabled: true,
 	}
@@ -125,7 +126,7 @@ func hexList(sums [][]byte) string {
 }
 
 // verifyPeer verifies the certificate of a peer against a bundle, and its ID with allow.
-func verifyPeer(cs tls.ConnectionState, bundle *x509bundle.Bundle, allow func(ID) error) error {
+func verifyPeer(e *env.Env, cs tls.ConnectionState, bundle *x509bundle.Bundle, allow func(ID) error) error {
 	if len(cs.PeerCertificates) == 0 {
 		return fmt.Errorf("verifying peer: %w: it showed no certificate", ErrUntrusted)
 	}
@@ -138,7 +139,7 @@ func verifyPeer(cs tls.ConnectionState, bundle *x509bundle.Bundle, allow func(ID
 		return fmt.Errorf("verifying peer %s: %w: it is of %q, we are of %q", id, ErrTrustDomain, td,
 			bundle.TrustDomain().Name())
 	}
-	now := time.Now()
+	now := timeFor(e, leaf)
 	if err := checkTimes(leaf, now); err != nil {
 		return fmt.Errorf("verifying peer %s: %w", id, err)
 	}

@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/fanout-io/fanout/internal/names/hosts"
 )
@@ -19,11 +18,11 @@ const registrySuffix = ".registry"
 
 // IssueForRegistry returns a certificate for the registry of the site that has a certificate (DER).
 func (a *Authority) IssueForRegistry(site *x509.Certificate) ([]byte, error) {
-	now := time.Now()
+	now := a.env.Now()
 	return signLeaf(a.authority, &x509.Certificate{
 		Subject: site.Subject, DNSNames: site.DNSNames, IPAddresses: site.IPAddresses,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
-	}, site.PublicKey, now, now.Add(max(DefaultTTL, site.NotAfter.Sub(now))))
+	}, site.PublicKey, now, now, now.Add(max(DefaultTTL, site.NotAfter.Sub(now))))
 }
 
 // RegistryCertificate returns the certificate with which the site's registry serves. separate is false if that is the

@@ -10,7 +10,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"time"
 )
 
 // Sign signs a message with the key of the certificate. It returns the certificates with which others verify the
@@ -54,7 +53,7 @@ func (s *Source) VerifySigned(message, signature []byte, certificates [][]byte) 
 	if td != own {
 		return ID{}, fmt.Errorf("%w: %q, want %q", ErrTrustDomain, td, own)
 	}
-	if err := verifyChain(chain, bundle, time.Now()); err != nil {
+	if err := verifyChain(chain, bundle, timeFor(s.files.Env, chain[0])); err != nil {
 		return ID{}, err
 	}
 	algorithm := x509.ECDSAWithSHA256

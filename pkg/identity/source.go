@@ -15,6 +15,7 @@ import (
 	"github.com/spiffe/go-spiffe/v2/bundle/x509bundle"
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
 )
 
@@ -37,6 +38,8 @@ type Files struct {
 	Renews bool
 	// AnyTime makes Load accept a certificate that has ended or not begun. Files that change later must be valid.
 	AnyTime bool
+	// Env has the clock; nil: the machine's.
+	Env *env.Env
 }
 
 // Source is an identity that follows changes of its files.
@@ -164,7 +167,7 @@ func (s *Source) Renew(chain, told []*x509.Certificate) error {
 		return fmt.Errorf("renewing certificate: the new one, for %s of %s, has another name or key", id, td)
 	}
 	next := Adopt(told, s.cur.bundle.X509Authorities())
-	now := time.Now()
+	now := timeFor(s.files.Env, chain[0])
 	for _, bundle := range []*x509bundle.Bundle{s.cur.bundle, x509bundle.FromX509Authorities(s.cur.td, next)} {
 		if err := verifyChain(chain, bundle, now); err != nil {
 			return fmt.Errorf("renewing certificate: %w", err)
@@ -251,7 +254,7 @@ func (s *Source) reload() (changed bool, err error) {
 			racy = racy || fi.ModTime().After(start.Add(-racyWindow))
 		}
 	}
-	next, err := load(s.files, start)
+	next, err := load(s.files)
 	if err == nil && s.cur != nil && next.id != s.cur.id {
 		err = fmt.Errorf("loading identity: %s is now of %s, but this process runs as %s; restart it to "+
 			"change that", s.files.Cert, next.id, s.cur.id)
@@ -268,7 +271,7 @@ func (s *Source) reload() (changed bool, err error) {
 	return changed, nil
 }
 
-func load(f Files, now time.Time) (*loaded, error) {
+func load(f Files) (*loaded, error) {
 	certPEM, err := readPEM("certificate", f.Cert)
 	if err != nil {
 		return nil, err
@@ -298,8 +301,9 @@ func load(f Files, now time.Time) (*loaded, error) {
 		return nil, fmt.Errorf("loading identity: certificate %s is of trust domain %q, want %q: %w", f.Cert,
 			tdName, f.TrustDomain, ErrTrustDomain)
 	}
+	now := timeFor(f.Env, leaf)
 	if f.AnyTime && checkTimes(leaf, now) != nil {
-		now = IssuedAt(leaf)
+		now = leaf.NotBefore
 	}
 	if f.Renews || f.AnyTime {
 		now = beforeEnd(leaf, now)
@@ -333,6 +337,19 @@ func innermost(err error) error {
 		}
 		err = inner
 	}
+}
+
+// timeFor returns the time at which a certificate is checked. One that has ended stays so if the clock goes back. During a
+// doubt the agent may lag behind the true time, so then it takes the authority's word that a certificate has begun.
+func timeFor(e *env.Env, cert *x509.Certificate) time.Time {
+	now := e.Now()
+	if believed := e.Believed(); believed.After(cert.NotAfter) && believed.After(now) {
+		return believed
+	}
+	if now.Before(cert.NotBefore) && e.ClockDoubt() != nil {
+		return cert.NotBefore
+	}
+	return now
 }
 
 func checkTimes(cert *x509.Certificate, now time.Time) error {

@@ -41,7 +41,7 @@ func (s *Source) ClientTLS(allow func(ID) error) *tls.Config {
 }
 
 func (s *Source) verify(cs tls.ConnectionState, allow func(ID) error) error {
-	if err := verifyPeer(cs, s.current().bundle, allow); err != nil {
+	if err := verifyPeer(s.files.Env, cs, s.current().bundle, allow); err != nil {
 		return err
 	}
 	return s.checkRefused(cs)

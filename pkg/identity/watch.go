@@ -77,6 +77,7 @@ func (w *watched) check() {
 	err := w.source.checkRefused(w.state)
 	if err == nil && w.source.files.Renews {
 		err = w.source.verify(w.state, w.allow)
+		w.end.Reset(w.source.files.Env.Until(w.state.PeerCertificates[0].NotAfter)) // the time may have jumped
 	}
 	if err != nil {
 		w.source.logger.Info("a connection was closed", "reason", err)
@@ -89,7 +90,7 @@ func (w *watched) check() {
 func (s *Source) Watch(conn, raw net.Conn, state tls.ConnectionState, allow func(ID) error) net.Conn {
 	w := &watched{Conn: conn, source: s, raw: raw, state: state, allow: allow}
 	if s.files.Renews {
-		w.end = time.AfterFunc(time.Until(state.PeerCertificates[0].NotAfter), w.cut)
+		w.end = time.AfterFunc(s.files.Env.Until(state.PeerCertificates[0].NotAfter), w.cut)
 	}
 	s.open.mu.Lock()
 	if s.open.conns == nil {

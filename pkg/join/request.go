@@ -12,6 +12,7 @@ import (
 	"slices"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/pkg/identity"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
@@ -46,7 +47,7 @@ func newRequest(t Token, key crypto.Signer, a *joinv1.Application) (_ *joinv1.Jo
 	if err != nil {
 		return nil, err
 	}
-	return &joinv1.JoinRequest{Application: application, Token: t.Key(),
+	return &joinv1.JoinRequest{Application: application, Token: t.Key(), Time: timestamppb.Now(),
 		Signature: ed25519.Sign(t.private(), append([]byte(joinPurpose), application...))}, nil
 }
 

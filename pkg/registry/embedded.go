@@ -59,7 +59,7 @@ type EmbeddedConfig struct {
 	Auth *EmbeddedAuth
 	// Logger; nil: no logs.
 	Logger *slog.Logger
-	// Env replaces the network of the machine in tests; nil: the real one.
+	// Env has the network and the time of day; nil: those of the machine.
 	Env *env.Env
 }
 

@@ -243,7 +243,7 @@ func (s *Store) closeDBs() error {
 }
 
 // Incarnation returns a random name (32 hex digits), created when the directory was first opened. So a new
-// directory has a new incarnation.
+// directory has a new incarnation, unless Config.Incarnation names one.
 func (s *Store) Incarnation() string { return s.incarnation }
 
 // IncarnationIn returns the incarnation of the store in a directory, or "" if there is none. It changes nothing there.

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -94,7 +93,7 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 // above it. Freezes of groups between the parent and this one, as when this one is attached to a fallback
 // parent, stay.
 func (a *attachClient) noteFreezes(ctx context.Context, parent string, told []*catalogv1.Freeze) error {
-	n, now := a.l.n, time.Now()
+	n, now := a.l.n, a.l.n.cfg.Env.Now()
 	known := slices.DeleteFunc(n.Catalog().Freezes(now),
 		func(f *catalogv1.Freeze) bool { return f.GetGroup() == n.cfg.Group })
 	var above []*catalogv1.Freeze

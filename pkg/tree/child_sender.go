@@ -111,7 +111,7 @@ func (s *childSender) run(ctx context.Context) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-changed:
-			if !sameFreezes(n.Catalog().Freezes(time.Now()), s.freezes) ||
+			if !sameFreezes(n.Catalog().Freezes(s.l.n.cfg.Env.Now()), s.freezes) ||
 				n.Catalog().Access().GetVersion() != s.access.GetVersion() {
 				if err := s.heartbeat(); err != nil {
 					return err
@@ -278,9 +278,9 @@ func (s *childSender) sendParents() error {
 // heartbeat sends a heartbeat, unless the stream rests and there is no news.
 func (s *childSender) heartbeat() error {
 	snap := s.l.n.Catalog().Served()
-	s.freezes = snap.Freezes(time.Now())
+	s.freezes = snap.Freezes(s.l.n.cfg.Env.Now())
 	h := &treev1.Heartbeat{
-		Position: snap.Position(), Time: timestamppb.Now(), Head: s.l.head(), Freezes: s.freezes,
+		Position: snap.Position(), Time: timestamppb.New(s.l.n.cfg.Env.Now()), Head: s.l.head(), Freezes: s.freezes,
 		CutOff: s.l.attach.currentCutOff(), Unpublished: s.changedUnpublished(),
 		Access: s.changedAccess(), Trust: s.changedTrust(), Cloned: s.l.clonedReason(s.group),
 	}

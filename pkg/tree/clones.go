@@ -267,7 +267,7 @@ func (a *attachClient) noteCloned(reason string) {
 func (a *attachClient) clonedReason() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !a.detached.IsZero() && time.Since(a.detached) > a.l.n.cfg.Timeouts.Silence {
+	if !a.detached.IsZero() && a.l.n.cfg.Env.Since(a.detached) > a.l.n.cfg.Timeouts.Silence {
 		a.cloned = ""
 	}
 	return a.cloned

@@ -117,7 +117,7 @@ type Config struct {
 	Logger *slog.Logger
 	// Registerer for metrics; nil: no metrics.
 	Registerer prometheus.Registerer
-	// Env replaces the network of raft, its disk, the time of commands and randomness in tests; nil: the real ones.
+	// Env has the network of raft, its disk, the time of day and randomness; nil: the real ones.
 	Env *env.Env
 }
 

@@ -217,7 +217,7 @@ func (l *leadership) dropDemands(snap *catalog.Snapshot, d demands, except strin
 	for g := range snap.Groups() {
 		since, isAway := l.awaySince(g.Path)
 		if isAway && len(g.GetDemand().GetAnyOf()) > 0 && !grouppath.Within(g.Path, except) &&
-			time.Since(since) >= away {
+			l.n.cfg.Env.Since(since) >= away {
 			gone = append(gone, absent{g, since})
 		}
 	}
@@ -244,7 +244,7 @@ func (l *leadership) awaySince(group string) (since time.Time, away bool) {
 	if h.GetLastContact().IsValid() {
 		return h.GetLastContact().AsTime(), true
 	}
-	return l.began, true
+	return l.n.cfg.Env.Now().Add(-time.Since(l.began)), true
 }
 
 func withoutDemand(g *catalogv1.Group) *catalogv1.Change {

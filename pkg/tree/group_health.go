@@ -81,10 +81,10 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 		KeepRule:      snap.KeepRule(),
 		DetachedSince: l.attach.detachedSince(), Parents: n.cfg.Parents, FallbackParents: n.cfg.FallbackParents,
 	}
-	if f := snap.Freeze(); f != nil && f.Until.AsTime().After(time.Now()) {
+	if f := snap.Freeze(); f != nil && f.Until.AsTime().After(n.cfg.Env.Now()) {
 		h.Freeze = f
 	}
-	if o := snap.RateOverride(); o.GetUntil().AsTime().After(time.Now()) {
+	if o := snap.RateOverride(); o.GetUntil().AsTime().After(n.cfg.Env.Now()) {
 		h.RateOverride = o
 	}
 	for _, s := range h.Sites {

@@ -98,7 +98,7 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 	if l != nil {
 		t = l.table
 	}
-	v := HealthView{AsOf: time.Now()}
+	v := HealthView{AsOf: n.cfg.Env.Now()}
 	v.Groups, v.Sites, v.pending = t.Read(withSignatures(n.Catalog(), refs))
 	snap := n.Catalog() // after the reports, so that it has the records that they are about
 	v.records = snap

@@ -60,7 +60,7 @@ type attachClient struct {
 func newAttachClient(l *leadership) *attachClient {
 	a := &attachClient{l: l}
 	if !l.n.cfg.headquarters() {
-		a.state, a.reason, a.detached = string(states.Behind), "attaching to the parent", time.Now()
+		a.state, a.reason, a.detached = string(states.Behind), "attaching to the parent", l.n.cfg.Env.Now()
 	}
 	return a
 }
@@ -153,7 +153,7 @@ func (a *attachClient) noteDetached(err error) {
 	a.mu.Unlock()
 	a.set(func() {
 		if a.detached.IsZero() {
-			a.detached = time.Now()
+			a.detached = a.l.n.cfg.Env.Now()
 		}
 		if a.group, a.foreignEpoch, a.cutOff, a.unpublished = "", "", nil, nil; !errors.Is(err, errAgain) {
 			a.state, a.reason = string(states.Degraded), message.Shorten(errNotAttached.Error()+": "+why)

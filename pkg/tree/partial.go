@@ -44,7 +44,7 @@ func (n *Node) refsToTell(snap *catalog.Snapshot, demand *catalogv1.Scope) catal
 			n.log.Warn("old tags may stay in the repositories that the group subscribes to again", "error", err)
 		}
 		return snap.RefHashes(unlisted...)
-	case mayBeFarBehind(snap):
+	case mayBeFarBehind(snap, n.cfg.Env.Now()):
 		return snap.RefHashes()
 	}
 	return nil
@@ -52,14 +52,14 @@ func (n *Node) refsToTell(snap *catalog.Snapshot, demand *catalogv1.Scope) catal
 
 // mayBeFarBehind reports whether the changes since a group's position may be many, or no longer complete. Then it
 // pays to tell the parent which refs the group has.
-func mayBeFarBehind(snap *catalog.Snapshot) bool {
+func mayBeFarBehind(snap *catalog.Snapshot, now time.Time) bool {
 	if snap.Resyncing() != "" || snap.Holding().GetDemand() == nil {
 		return true
 	}
 	// The position may be that of a change outside of the scope, so a few before it count, too.
 	at := snap.Position().GetRevision()
 	for rec := range snap.Since(at - min(at, 1000)) {
-		if time.Since(rec.GetPublishedAt().AsTime()) < 24*time.Hour {
+		if now.Sub(rec.GetPublishedAt().AsTime()) < 24*time.Hour {
 			return false
 		}
 	}

@@ -159,8 +159,8 @@ type reminder struct {
 }
 
 func (r *reminder) takeRevocations(ctx context.Context) error {
-	n, told := r.l.n, r.req.GetAccess()
-	if ancestorOf(n.Catalog().Ancestors(), told.GetEpoch()) == nil {
+	n, reported := r.l.n, r.req.GetAccess()
+	if ancestorOf(n.Catalog().Ancestors(), reported.GetEpoch()) == nil {
 		return nil
 	}
 	// Two children may return different revocations of one name, and the later one must stay.
@@ -169,8 +169,8 @@ func (r *reminder) takeRevocations(ctx context.Context) error {
 	}
 	defer r.l.reminded.Unlock()
 	keys, _ := n.trust.known()
-	own, invalid := n.Catalog().Access(), keys.VerifyAccess(told, time.Now())
-	for _, lost := range lostRevocations(told, own) {
+	own, invalid := n.Catalog().Access(), keys.VerifyAccess(reported, n.cfg.Env.Now())
+	for _, lost := range lostRevocations(reported, own) {
 		if invalid != nil {
 			r.skip("revocations", invalid)
 			break
@@ -190,7 +190,7 @@ func (r *reminder) takePurges(ctx context.Context) error {
 	var verified []*catalogv1.Record
 	var invalid error
 	for _, rec := range r.req.GetRecords() {
-		if err := keys.VerifyRecord(rec, r.req.GetGroup(), time.Now()); err != nil {
+		if err := keys.VerifyRecord(rec, r.req.GetGroup(), n.cfg.Env.Now()); err != nil {
 			invalid = err
 			continue
 		}
@@ -244,20 +244,20 @@ func (r *reminder) skip(what string, err error) {
 // What has changed since the restore is a later decision, and stays.
 func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpublish, by string) {
 	saved := ancestorOf(snap.Ancestors(), rec.GetSignature().GetEpoch())
-	held, _ := snap.Get(catalog.RefOf(rec))
-	if saved == nil || rec.GetRevision() <= saved.GetRevision() || held.GetRevision() > saved.GetRevision() || catalog.IsPurge(held) {
+	current, _ := snap.Get(catalog.RefOf(rec))
+	if saved == nil || rec.GetRevision() <= saved.GetRevision() || current.GetRevision() > saved.GetRevision() || catalog.IsPurge(current) {
 		return nil, ""
 	}
-	u := &catalogv1.Unpublish{Repository: rec.GetRepository(), Tag: rec.GetTag(), Expect: held.GetRevision(), Purge: true,
+	u := &catalogv1.Unpublish{Repository: rec.GetRepository(), Tag: rec.GetTag(), Expect: current.GetRevision(), Purge: true,
 		Target: rec.GetTarget()}
 	if catalog.Purges(rec, catalog.PinnedDigest(rec.GetTag())) {
 		return u, rec.GetPublishedBy()
 	}
-	if held == nil {
+	if current == nil {
 		return nil, ""
 	}
 	// The backup may have another image under the tag, which has not leaked.
-	for _, image := range catalog.Content(held) {
+	for _, image := range catalog.Content(current) {
 		digest := image.Descriptor.GetDigest()
 		if catalog.Purges(rec, digest) {
 			return u, rec.GetPublishedBy()

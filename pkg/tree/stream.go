@@ -53,8 +53,8 @@ func (s *service) Identify(ctx context.Context, _ *treev1.IdentifyRequest) (*tre
 type liveStream struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	// lastReceived is when the last message arrived, in nanoseconds since 1970.
-	lastReceived atomic.Int64
+	// lastReceived is when the last message arrived.
+	lastReceived atomic.Pointer[time.Time]
 	// busy is set while a message is processed. No other is read meanwhile, so silence means nothing.
 	busy atomic.Bool
 	// call is the context of the gRPC call, which leads to its connection.
@@ -69,7 +69,7 @@ func newLiveStream(ctx context.Context) *liveStream {
 }
 
 // touch notes that a message arrived.
-func (h *liveStream) touch() { h.lastReceived.Store(time.Now().UnixNano()) }
+func (h *liveStream) touch() { h.lastReceived.Store(new(time.Now())) }
 
 // quiet returns for how long nothing has arrived. On a slow link one message may take minutes, so its bytes
 // count, too.
@@ -77,7 +77,7 @@ func (h *liveStream) quiet() time.Duration {
 	if h.busy.Load() {
 		h.touch()
 	}
-	return min(time.Since(time.Unix(0, h.lastReceived.Load())), time.Since(liveness.Moved(h.call)))
+	return min(time.Since(*h.lastReceived.Load()), time.Since(liveness.Moved(h.call)))
 }
 
 // watch ends the stream when nothing arrives for too long. It returns when the stream's context ends.

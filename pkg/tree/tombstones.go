@@ -23,7 +23,7 @@ const (
 func (l *leadership) prunableNow(snap *catalog.Snapshot) *catalogv1.Prune {
 	if now := time.Now(); !now.Before(l.pruneNext) {
 		var read int
-		l.prune, read = l.prunable(snap, now, maxWaiting)
+		l.prune, read = l.prunable(snap, l.n.cfg.Env.Believed(), maxWaiting)
 		l.pruneNext = now.Add(max(min(time.Minute, l.n.cfg.Timeouts.Tombstone), time.Duration(read)*pruneCheckEach))
 	}
 	if l.prune.GetThrough() <= snap.Pruned() {

@@ -128,7 +128,7 @@ func (s *trustState) take(t *treev1.Trust) error {
 			document, signed = d, t.Document
 		}
 	}
-	newest, err := document.OpenNewest(t.Newest, time.Now())
+	newest, err := document.OpenNewest(t.Newest, s.cfg.Env.Now())
 	told := &treev1.Trust{Document: signed, Newest: t.Newest}
 	if err != nil || s.newest != nil && newest.At.Before(s.newest.At) && len(s.cfg.Trust.Roots) > 0 {
 		newest, told.Newest = s.newest, s.told.GetNewest()
@@ -166,9 +166,9 @@ func (s *trustState) renew(snap *catalog.Snapshot) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, every := time.Now(), s.cfg.Timeouts.Newest/10
+	now, every := s.cfg.Env.Now(), s.cfg.Timeouts.Newest/10
 	same := s.signer != nil && s.newest != nil && s.newest.Epoch == snap.Position().GetEpoch()
-	if now.Sub(s.asked) < every && (same || s.err != nil) {
+	if now.Sub(s.asked).Abs() < every && (same || s.err != nil) {
 		return
 	}
 	s.asked = now

@@ -45,7 +45,7 @@ func (s *trustState) known() (*trust.Document, *trust.Newest) {
 // checkRecord verifies that headquarters signed a record for this group, in a history that is still valid.
 func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) error {
 	document, newest := s.known()
-	now := time.Now()
+	now := s.cfg.Env.Now()
 	wire, err := proto.Marshal(rec)
 	if err != nil {
 		return fmt.Errorf("%w: %w", trust.ErrForged, err)
@@ -73,7 +73,7 @@ func (s *trustState) checkRecord(rec *catalogv1.Record, snap *catalog.Snapshot) 
 // earlier epoch.
 func (s *trustState) checkAccess(a *catalogv1.Access) error {
 	document, newest := s.known()
-	if err := document.VerifyAccess(a, time.Now()); err != nil {
+	if err := document.VerifyAccess(a, s.cfg.Env.Now()); err != nil {
 		return err
 	}
 	if valid, known := newest.Has(a.GetEpoch(), math.MaxUint64); known && !valid {
@@ -137,7 +137,7 @@ func (n *Node) Withheld() string {
 		}
 		l.attach.mu.Unlock()
 	}
-	return n.trust.withheld(n.Catalog(), parent, since, time.Now())
+	return n.trust.withheld(n.Catalog(), parent, since, n.cfg.Env.Now())
 }
 
 // TrustStatus is what a member knows of the keys of headquarters.

@@ -58,7 +58,7 @@ type Config struct {
 	UsernameClaim string
 	// TeamsClaim has the groups of a person. Empty: groups.
 	TeamsClaim string
-	// Now is the clock; nil: time.Now.
+	// Now is the clock; nil: that of Env.
 	Now func() time.Time
 	// Env replaces the network of the machine in tests; nil: the real one.
 	Env *env.Env
@@ -88,7 +88,7 @@ type metadata struct {
 // New returns a provider. It reads the file of the authority, and asks the issuer nothing yet.
 func New(cfg Config) (*Provider, error) {
 	if cfg.Now == nil {
-		cfg.Now = time.Now
+		cfg.Now = cfg.Env.Now
 	}
 	conf := &tls.Config{MinVersion: tls.VersionTLS12}
 	if cfg.CAFile != "" {

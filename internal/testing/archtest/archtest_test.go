@@ -36,7 +36,7 @@ var rank = map[string]int{
 var agentLayers = []string{
 	"replicate/queue site/naming site/desired site/member api/calls api/peers status/faults",
 	"status/causes api/guard api/route setup",
-	"site/refs site/datadir telemetry",
+	"site/refs site/datadir site/timesync telemetry",
 	"site/local link/budgets api/issuer",
 	"status replicate/history replicate/source",
 	"retention/holds",

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	clocks "github.com/fanout-io/fanout/internal/clock"
 )
 
 // needsSpace has the labels of the operations that fail on a full disk, for each kind of file. A database needs space
@@ -128,8 +130,8 @@ const trueClocks = "clocks"
 // jump. The later push must win each time, whatever its time is.
 func jumpClock(s *sim, r *rand.Rand) action {
 	t, lasts := pick(r, pick(r, s.hq().sites, s.hq().sites, s.sites)...), outage(r)
-	ahead := pick[time.Duration](r, 1, -1) * between(r, time.Minute, pick(r, 10*time.Minute, 3*time.Hour, 72*time.Hour))
-	if s.holds > 0 && t.group == s.hq() { // a clock that is ahead there makes holds last that much longer
+	ahead := pick[time.Duration](r, 1, -1) * between(r, time.Minute, pick(r, 10*time.Minute, 3*time.Hour, 400*24*time.Hour))
+	if s.holds > 0 && t.group == s.hq() && ahead <= clocks.Tolerance { // it is believed, so holds last that much longer
 		ahead = -ahead.Abs()
 	}
 	hosts := pick(r, "agent", "registry", "agent and registry")
@@ -155,6 +157,6 @@ func jumpClock(s *sim, r *rand.Rand) action {
 			s.fail("explained: all clocks are true again, but %s counts as published at %s", f.name, at)
 		}
 	})
-	a.locks = append(a.locks, trueClocks)
+	a.locks = append(a.locks, trueClocks, t.group.path+" data") // a new headquarters believes its clock
 	return a
 }

@@ -36,6 +36,7 @@ var documents = map[string]any{
 	"budget":                            view.Budgets{},
 	"budget override":                   view.BudgetOverride{},
 	"deletions allow and restore":       view.Settled{},
+	"clock accept":                      view.AcceptedClock{},
 	"describe":                          view.Describe{},
 	"diff":                              view.Diff{},
 	"doctor":                            view.Doctor{},

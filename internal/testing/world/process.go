@@ -31,7 +31,7 @@ func (h *Host) Process() *Process {
 	defer h.w.mu.Unlock()
 	p := &Process{host: h, ended: h.off, conns: map[*conn]struct{}{}}
 	p.Env = &env.Env{
-		Listen: p.listen, Dial: p.dial, DiskSpace: h.diskSpace, DiskFault: h.diskFault, Clock: h.Now,
+		Listen: p.listen, Dial: p.dial, DiskSpace: h.diskSpace, DiskFault: h.diskFault, MachineTime: h.Now,
 		Rand: env.Seeded(h.nextSeed()), NoSync: true,
 	}
 	h.processes = append(h.processes, p)

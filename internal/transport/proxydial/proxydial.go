@@ -35,6 +35,8 @@ type Dialer struct {
 	dial  func(ctx context.Context, network, addr string) (net.Conn, error)
 	// Wrap, if it is set before the first connection, replaces each connection to an address.
 	Wrap func(addr string, c net.Conn) net.Conn
+	// Now is the time at which the certificate of a proxy is checked; nil: that of the machine.
+	Now func() time.Time
 
 	mu     sync.Mutex
 	routes map[string]Route // by address, as it was reached last
@@ -156,7 +158,7 @@ func (d *Dialer) tunnel(ctx context.Context, proxy *url.URL, addr string) (_ net
 		}
 	}()
 	if proxy.Scheme == "https" {
-		conn = tls.Client(conn, &tls.Config{ServerName: proxy.Hostname(), MinVersion: tls.VersionTLS12})
+		conn = tls.Client(conn, &tls.Config{ServerName: proxy.Hostname(), MinVersion: tls.VersionTLS12, Time: d.Now})
 	}
 	req := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: addr}, Host: addr, Header: http.Header{}}
 	if u := proxy.User; u != nil {

@@ -31,7 +31,7 @@ type Transport struct {
 func New(e *env.Env, conf *tls.Config, changes ...func(*http.Transport)) *Transport {
 	t := &Transport{newPool: func() *http.Transport {
 		pool := e.Transport()
-		pool.TLSClientConfig = conf.Clone()
+		pool.TLSClientConfig = e.TLS(conf)
 		// This and the idle timeout close what remains of a replaced pool, also if the server reads nothing any more.
 		pool.HTTP2 = &http.HTTP2Config{WriteByteTimeout: 10 * time.Minute}
 		for _, change := range changes {

@@ -73,7 +73,9 @@ export const fixes = [
   // the disk of a site, and its load
   ["raise limits.spool of %s above the size of the blob, and restart its agent", "把 {0} 的 limits.spool 调到大于该层，并重启其代理"],
   ["raise limits.spool of %s, and restart its agent", "提高 {0} 的 limits.spool，并重启其代理"],
-  ["create the group again, as docs/operations.md describes under 'Damaged files'", "按 docs/operations.md 中“Damaged files”一节重新创建该组"],
+  ["follow the section 'Damaged files' of docs/operations.md", "按 docs/operations.md 中“Damaged files”一节操作"],
+  ["synchronise the clock of %s with NTP", "用 NTP 同步 {0} 的时钟"],
+  ["check the date at %s: correct it if it is wrong, and run fanoutctl clock accept there if it is right", "检查 {0} 的日期：若有误请更正；若正确，请在该处运行 fanoutctl clock accept"],
   ["check the disk of %s", "检查 {0} 的磁盘"],
   ["check the registry and the disk of %s", "检查 {0} 的镜像仓库和磁盘"],
   ["check the load of %s and of %s", "检查 {0} 和 {1} 的负载"],

@@ -19,6 +19,7 @@ const zh = {
   "Detached": "已脱离上级",
   "Drift": "有偏离",
   "Elected": "已当选根",
+  "ClockAccepted": "已确认时钟",
   "EpochAccepted": "已接受纪元",
   "Expired": "已过期",
   "ExpiredRemoved": "过期记录已移除",

@@ -500,6 +500,7 @@ const zh = [
   ["%s may join %s, by %s", "{0} 可加入 {1}，由 {2}"],
   ["of %s, by %s", "属于 {0}，由 {1}"],
   ["%s restored a catalog of %s, %s and %s, saved in epoch %s; it continues from revision %s in epoch %s", "{0} 恢复了目录（{1}、{2}、{3}），保存于纪元 {4}；从纪元 {6} 的修订 {5} 继续"],
+  ["%s accepted the clock of %s", "{0} 确认了 {1} 的时钟"],
   ["%s accepted epoch %s in place of epoch %s, which was held up to revision %s", "{0} 接受纪元 {1}，取代纪元 {2}（至修订 {3}）"],
   ["%s and %s, by %s", "{0} 和 {1}，由 {2}"],
   ["%s at %s may join %s, by %s", "{1} 的 {0} 可加入 {2}，由 {3}"],

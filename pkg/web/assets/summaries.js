@@ -83,6 +83,8 @@ export const summaries = [
   ["the root of %s refuses this site", "{0} 的根拒绝此站点"],
   ["a policy that seems to be meant for %s has a fault, so pushes to it wait", "本应适用于 {0} 的策略有错误，因此对它的推送在等待"],
   ["the catalog rejects the change", "目录拒绝了该变更"],
+  ["the clock of %s is wrong by %s, compared with that of %s", "与 {2} 相比，{0} 的时钟偏差为 {1}"],
+  ["the clock of %s differs by %s from the last time that it knew, and no other agent has confirmed it", "{0} 的时钟与其最后已知的时间相差 {1}，且尚无其他代理确认"],
   ["the raft log of %s is damaged, and its group can't do without it", "{0} 的 raft 日志已损坏，而其所在的组离不开它"],
   ["the raft log of %s can't be written, so its catalog is out of date", "{0} 的 raft 日志无法写入，因此其目录已过时"],
   ["it changes in the registry or in the catalog before an attempt is complete", "每次尝试结束前，它在镜像仓库或目录中又发生变化"],

@@ -80,9 +80,10 @@ const (
 
 // List sends all rollouts, newest first: in one message, or in parts. The archived ones may need hundreds of MiB in all.
 func List(
-	snap *catalog.Snapshot, req *adminv1.RolloutsRequest, logger *slog.Logger, send func(*adminv1.RolloutsResponse) error,
+	snap *catalog.Snapshot, req *adminv1.RolloutsRequest, now time.Time, logger *slog.Logger,
+	send func(*adminv1.RolloutsResponse) error,
 ) error {
-	resp := &adminv1.RolloutsResponse{Rollouts: snap.Rollouts(), AsOf: timestamppb.Now()}
+	resp := &adminv1.RolloutsResponse{Rollouts: snap.Rollouts(), AsOf: timestamppb.New(now)}
 	slices.Reverse(resp.Rollouts)
 	if !req.GetArchived() {
 		return send(resp)

@@ -55,7 +55,7 @@ func TestList(t *testing.T) {
 	} {
 		var got []string
 		n := 0
-		err := List(m.Snapshot(), tc.req, slog.New(slog.DiscardHandler), func(resp *adminv1.RolloutsResponse) error {
+		err := List(m.Snapshot(), tc.req, time.Now(), slog.New(slog.DiscardHandler), func(resp *adminv1.RolloutsResponse) error {
 			n++
 			for _, r := range resp.GetRollouts() {
 				got = append(got, r.GetId())

@@ -13,6 +13,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
@@ -34,6 +35,7 @@ const (
 // need.
 type Controller struct {
 	Group   string // headquarters
+	Env     *env.Env
 	Catalog func() *catalog.Snapshot
 	Health  func(refs ...catalog.Ref) FabricView
 	Propose func(context.Context, *catalogv1.Change) error
@@ -130,7 +132,7 @@ func pauseFor(groups int) time.Duration {
 // observeAll observes all rollouts that need it, and returns the number of groups that it looked at. The catalog must be
 // read before the health of the sites: otherwise an old report could be taken for an answer to a newer record.
 func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (groups int) {
-	now := time.Now()
+	now, believed := time.Now(), c.Env.Believed()
 	var todo []*catalogv1.Rollout
 	var refs []catalog.Ref
 	active, signed := map[string]bool{}, map[string][]catalog.Ref{}
@@ -139,7 +141,7 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 		c.joinedAt = now
 	}
 	for _, r := range snap.Rollouts() {
-		if !isActive(snap, r, now) && !(late && catalog.TakesIn(r)) {
+		if !isActive(snap, r, believed) && !(late && catalog.TakesIn(r)) {
 			continue
 		}
 		todo = append(todo, r)
@@ -161,8 +163,8 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 	if len(todo) == 0 {
 		return 0
 	}
-	o := NewObserver(c.Group, now, snap, c.Health(refs...), c.failures)
-	o.signatures, o.late = signed, late
+	o := NewObserver(c.Group, c.Env.Now(), snap, c.Health(refs...), c.failures)
+	o.signatures, o.late, o.believed, o.instant = signed, late, believed, now
 	for _, r := range slices.Backward(todo) { // a group that joined gets a hotfix before the release that it corrects
 		if ctx.Err() != nil {
 			break
@@ -205,11 +207,11 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	if c.pauseWithoutAuthor(ctx, o.snap.Access(), r) {
 		return
 	}
-	c.check(ctx, p, o.now, r)
+	c.check(ctx, p, o.instant, r)
 	seen := &catalogv1.ObserveRollout{Id: r.GetId(), Seen: r.GetVersion(), Check: p.result,
 		WindowOpen: c.windowOpen(r, o.now)}
 	if !p.at.IsZero() {
-		seen.Elapsed = durationpb.New(o.now.Sub(p.at))
+		seen.Elapsed = durationpb.New(o.instant.Sub(p.at))
 	}
 	for _, g := range r.GetGroups() {
 		group := o.group(r, g)
@@ -239,7 +241,7 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	case errors.As(err, &refusal): // the same observation would be refused again, so it counts as proposed
 		c.Logger.Warn("the catalog refused an update of a rollout", "rollout", r.GetId(), "error", err)
 	case errors.Is(err, tree.ErrUnknownOutcome): // it may be in the catalog, and no time may count twice
-		p.at = o.now
+		p.at = o.instant
 		return
 	default:
 		if ctx.Err() == nil {
@@ -248,9 +250,9 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		}
 		return
 	}
-	p.at = o.now
+	p.at = o.instant
 	if news == somethingNew {
-		p.groups, p.version, p.whole = seen.Groups, seen.Seen, o.now
+		p.groups, p.version, p.whole = seen.Groups, seen.Seen, o.instant
 		p.wave, p.window, p.result, p.joined = r.GetWave(), seen.WindowOpen, nil, seen.GetJoined()
 	}
 }

@@ -26,7 +26,7 @@ const reportedBefore = time.Minute
 func (f *freezeReporter) update(
 	now time.Time, own string, groups func() []*treev1.GroupHealth, events Events,
 ) {
-	if now.Sub(f.at) < observeEvery {
+	if now.Sub(f.at).Abs() < observeEvery {
 		return
 	}
 	first := f.at.IsZero()

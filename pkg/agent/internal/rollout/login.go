@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"crypto/tls"
 	"errors"
 	"net/http"
 	"time"
@@ -38,7 +37,7 @@ func roundTripWith(e *env.Env, l *config.CheckLogin, req *http.Request) (*http.R
 		if err != nil {
 			return nil, notAsked("rollouts.logins: " + err.Error())
 		}
-		t.TLSClientConfig = &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}
+		t.TLSClientConfig.RootCAs = pool
 	}
 	file := l.TokenFile + l.PasswordFile // only one is set
 	if req.Response != nil || file == "" {

@@ -266,8 +266,8 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	contentType, check := "application/cloudevents+json; charset=UTF-8", func([]byte) error { return nil }
 	var content any = next.event
 	if c, isChat := chats[n.to.Format]; isChat {
-		now := time.Now()
-		if now.Sub(next.since) > lateAfter { // a new root may have sent later messages meanwhile
+		now := n.env.Now()
+		if time.Since(next.since) > lateAfter { // a new root may have sent later messages meanwhile
 			next.message += "\nDelayed since " + next.since.UTC().Format(time.TimeOnly) + " UTC"
 		}
 		content, contentType, check = c.body(next.message, secret, now), "application/json; charset=UTF-8", c.check

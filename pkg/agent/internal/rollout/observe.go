@@ -36,8 +36,10 @@ type FabricView struct {
 
 // observer finds out the state of groups in a rollout, from the catalog and from reports that came after it was read.
 type observer struct {
-	own      string // headquarters
-	now      time.Time
+	own      string    // headquarters
+	now      time.Time // the time of day
+	believed time.Time // see env.Env.Believed
+	instant  time.Time // for durations, since the time of day can jump
 	snap     *catalog.Snapshot
 	fabric   status.Fabric
 	groups   map[string]*treev1.GroupHealth
@@ -58,7 +60,7 @@ func NewObserver(
 	own string, now time.Time, snap *catalog.Snapshot, v FabricView, failures *failureCounter,
 ) *observer {
 	o := &observer{
-		own: own, now: now, snap: snap, failures: failures, receipt: v.Receipt,
+		own: own, now: now, believed: now, instant: now, snap: snap, failures: failures, receipt: v.Receipt,
 		groups: map[string]*treev1.GroupHealth{}, sites: map[string][]*treev1.SiteHealth{},
 		takeovers: catalog.Takeovers(snap.Access()), limits: budgets.NewLimits(snap, own, v.Groups),
 	}

@@ -51,7 +51,7 @@ func (p *progress) news(o *observer, r *catalogv1.Rollout, seen *catalogv1.Obser
 		for i, g := range r.GetGroups() {
 			finished = finished || unfinished(g) && finishes(g, seen.GetGroups()[i])
 		}
-		if o.snap.SettleDue(r, o.now) || finished && (states || p.version != r.GetVersion()) {
+		if o.snap.SettleDue(r, o.believed) || finished && (states || p.version != r.GetVersion()) {
 			return somethingNew
 		}
 		return noNews
@@ -60,7 +60,7 @@ func (p *progress) news(o *observer, r *catalogv1.Rollout, seen *catalogv1.Obser
 		func(g *catalogv1.RolloutGroup) bool { return g.GetMoved() > p.version })
 	switch {
 	case p.at.IsZero(), r.GetVersion() != r.GetObserved(), moved, states, seen.GetCheck() != nil,
-		reasons && o.now.Sub(p.whole) >= reasonEvery,
+		reasons && o.instant.Sub(p.whole) >= reasonEvery,
 		seen.GetWindowOpen() != p.window, seen.GetWindowOpen() && p.wave != r.GetWave():
 		return somethingNew
 	}

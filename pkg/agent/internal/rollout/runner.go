@@ -54,7 +54,7 @@ type Config struct {
 	// VerifySigned verifies the signature of receipts. If it is nil, rollouts require no receipts.
 	VerifySigned func(message, signature []byte, certificates [][]byte) (identity.ID, error)
 
-	Env     *env.Env // reaches the addresses of checks and notifications
+	Env     *env.Env // has the clock, and reaches the addresses of checks and notifications
 	Values  Values
 	Events  Events
 	Logger  *slog.Logger
@@ -126,6 +126,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 	defer receipts.wait()
 	checks := r.Rollouts
 	c := (&Controller{
+		Env:   r.Env,
 		Group: r.Group, Catalog: r.Node.Catalog, zone: time.LoadLocation,
 		Client:        newCheckClient(r.Env, checks.Checks, checks.Logins...),
 		MeasureClient: newMeasureClient(r.Env, checks.Checks, checks.Logins...), Logger: r.Logger,
@@ -154,7 +155,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 		}
 	}
 	c.Run(ctx, changed, health, func(snap *catalog.Snapshot) {
-		freezes.update(time.Now(), r.Group, func() []*treev1.GroupHealth { return r.Node.Health().Groups }, r.Events)
+		freezes.update(r.Env.Now(), r.Group, func() []*treev1.GroupHealth { return r.Node.Health().Groups }, r.Events)
 		countRollouts(r.count, snap.Rollouts())
 		steps.Update(snap)
 		spans.update(snap.Rollouts())

@@ -43,7 +43,8 @@ func newStepFinder(report func(Step)) *StepFinder {
 
 // Update reports the steps that are new.
 func (f *StepFinder) Update(snap *catalog.Snapshot) {
-	if f.began.IsZero() {
+	if f.began.IsZero() || snap.Clock().Before(f.began) { // the clock was turned back, and the steps with it
+		clear(f.last)
 		f.began = snap.Clock()
 		for _, r := range endedSince(snap, f.began.Add(-noticeAge)) {
 			f.update(r)
@@ -207,7 +208,7 @@ func (r *Runner) reportStep(s Step) {
 		r.Events.AddForAll(kind, StepReason(s.Kind), refs, fmt.Sprintf("rollout %s: %s, by %s", ro.GetId(),
 			s.step.GetText(), s.step.GetActor()))
 	}
-	message := messageOf(s, time.Now())
+	message := messageOf(s, r.Env.Now())
 	for _, n := range r.notifiers {
 		n.Add(cloudEvent{
 			SpecVersion: "1.0", ID: s.Id, Source: "/fanout/" + r.Group, Type: "io.fanout.rollout." + s.Kind,

@@ -27,7 +27,7 @@ import (
 // Check reports why an agent can't start with a configuration. It reads the files that the configuration
 // names. It writes nothing and connects to nothing. anyTime accepts a certificate that is not valid now.
 func Check(cfg *config.Config, anyTime bool) error {
-	id, identityErr := LoadIdentity(cfg, anyTime, nil)
+	id, identityErr := LoadIdentity(nil, cfg, anyTime, nil)
 	_, certErr := LoadHTTPCert(cfg)
 	_, accessErr := LoadRegistryAccess(cfg, id, nil, slog.New(slog.DiscardHandler))
 	_, loginErr := LoadLogin(nil, cfg)

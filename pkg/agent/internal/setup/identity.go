@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -29,12 +30,12 @@ func LoadHTTPCert(cfg *config.Config) (*tls.Certificate, error) {
 
 // LoadIdentity reads this site's certificate and checks that it is for the configured site; nil: TLS is not
 // configured. anyTime accepts one that is not valid now.
-func LoadIdentity(cfg *config.Config, anyTime bool, logger *slog.Logger) (*identity.Source, error) {
+func LoadIdentity(e *env.Env, cfg *config.Config, anyTime bool, logger *slog.Logger) (*identity.Source, error) {
 	if !cfg.TLS.Enabled() {
 		return nil, nil
 	}
 	files := identity.Files{Cert: cfg.TLS.Cert, Key: cfg.TLS.Key, CA: cfg.TLS.CA, TrustDomain: cfg.TLS.TrustDomain,
-		Renews: cfg.TLS.Renew, AnyTime: anyTime}
+		Renews: cfg.TLS.Renew, AnyTime: anyTime, Env: e}
 	source, err := identity.Load(files, logger)
 	if err != nil {
 		return nil, fmt.Errorf("loading the identity: %w", err)

@@ -14,7 +14,7 @@ import (
 // TestContactReporter: a loss that lasts is reported once, and so is its end. A short break, a change of a root, a state that is
 // not known yet, and groups below an attached one are not reported. A link that breaks again and again is counted.
 func TestContactReporter(t *testing.T) {
-	e := NewEvents("hq-a", nil)
+	e := NewEvents(nil, "hq-a", nil)
 	c := &contactReporter{events: e, group: "hq", members: contacts{}, groups: contacts{}}
 	begin := time.Date(2026, 11, 25, 8, 0, 0, 0, time.UTC)
 	type group struct {

@@ -4,12 +4,12 @@ import (
 	"crypto/rand"
 	"slices"
 	"sync"
-	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/text/wording"
 )
 
@@ -20,6 +20,7 @@ const maxEvents = 1000
 // and counts both. It is safe for concurrent use.
 type Events struct {
 	site      string
+	env       *env.Env
 	run       string // differs after each start, when the numbers begin again
 	summarize func(error) string
 
@@ -30,8 +31,8 @@ type Events struct {
 }
 
 // NewEvents returns an empty log for a site. summarize turns an error into a short text for people.
-func NewEvents(site string, summarize func(error) string) *Events {
-	return &Events{site: site, summarize: summarize, run: rand.Text()[:16], wake: make(chan struct{})}
+func NewEvents(e *env.Env, site string, summarize func(error) string) *Events {
+	return &Events{env: e, site: site, summarize: summarize, run: rand.Text()[:16], wake: make(chan struct{})}
 }
 
 // Normal adds an event that needs no attention.
@@ -67,7 +68,7 @@ func (e *Events) add(kind, reason string, refs []string, message, full string) {
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	now := timestamppb.New(time.Now())
+	now := timestamppb.New(e.env.Now())
 	ev := &adminv1.EventsResponse{
 		Time: now, First: now, Type: kind, Reason: reason, Site: e.site, Ref: ref, Message: message, Error: full, Count: 1,
 		Run: e.run, Number: e.first + uint64(len(e.list)) + 1,

@@ -8,7 +8,7 @@ import (
 // TestEvents_Numbers: the numbers continue when events are merged or dropped. After a restart, the run has
 // another ID.
 func TestEvents_Numbers(t *testing.T) {
-	e, other := NewEvents("gd-a", nil), NewEvents("gd-a", nil)
+	e, other := NewEvents(nil, "gd-a", nil), NewEvents(nil, "gd-a", nil)
 	e.Normal("Delivered", "app:1", "again")
 	for i := range maxEvents + 10 {
 		e.Normal("Delivered", "app:1", fmt.Sprint(i))

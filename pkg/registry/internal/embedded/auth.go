@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/auth/htpasswd"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
 )
@@ -29,12 +30,13 @@ type Auth struct {
 type gate struct {
 	Auth
 	users  *files.Reloaded[*htpasswd.Users] // nil: no passwords
+	env    *env.Env
 	tokens tokens
 	log    *slog.Logger
 }
 
-func newGate(auth Auth, secret string, log *slog.Logger) (*gate, error) {
-	g := &gate{Auth: auth, tokens: newTokens(secret), log: log}
+func newGate(e *env.Env, auth Auth, secret string, log *slog.Logger) (*gate, error) {
+	g := &gate{Auth: auth, env: e, tokens: newTokens(secret), log: log}
 	if auth.Htpasswd == "" {
 		return g, nil
 	}
@@ -122,7 +124,7 @@ func (g *gate) login(r *http.Request) (user, anonymous bool, err error) {
 	if token == anonymousToken {
 		return false, true, nil
 	}
-	if !g.tokens.valid(token, g.users.Get().Stamp) {
+	if !g.tokens.valid(token, g.users.Get().Stamp, g.env.Now()) {
 		return false, false, errToken
 	}
 	return true, false, nil

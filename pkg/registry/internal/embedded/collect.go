@@ -68,6 +68,9 @@ func (c *collector) atStep(op string) error {
 
 // run collects garbage once. An unreadable repository only stops its own collection.
 func (c *collector) run(ctx context.Context) (sum Collection, err error) {
+	if c.env.ClockDoubt() != nil { // the times of files say nothing then
+		return sum, fmt.Errorf("%w: the clock of this machine is not believed", errKeep)
+	}
 	began := time.Now()
 	unlock, err := lockFile(filepath.Join(c.dir, lockName))
 	if err != nil {

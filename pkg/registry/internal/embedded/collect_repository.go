@@ -45,7 +45,7 @@ func (c *collector) collectRepository(ctx context.Context, repo string,
 		}
 	}
 	if c.previous != nil {
-		if err := v.keepPrevious(time.Now().Add(-c.previous())); err != nil {
+		if err := v.keepPrevious(c.env.Believed().Add(-c.previous())); err != nil {
 			return sum, err
 		}
 	}

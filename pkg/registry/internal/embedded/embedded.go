@@ -95,11 +95,12 @@ func New(cfg Config) (*Registry, error) {
 		usage: newUsage(filepath.Join(cfg.Dir, "data", "docker", "registry", "v2"), cfg.Grace),
 		dir:   cfg.Dir, grace: cfg.Grace, keep: cfg.Keep, forget: cfg.Forget, previous: cfg.KeepPrevious,
 	}
+	e.garbage.env = cfg.Env
 	if cfg.LeftOut != nil {
 		e.garbage.usage.leftOut = cfg.LeftOut
 	}
 	if cfg.Auth != nil {
-		if e.gate, err = newGate(*cfg.Auth, secret, e.log); err != nil {
+		if e.gate, err = newGate(cfg.Env, *cfg.Auth, secret, e.log); err != nil {
 			return nil, fmt.Errorf("users of the embedded registry: %w", err)
 		}
 	}

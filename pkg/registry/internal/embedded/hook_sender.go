@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/transport/redial"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
@@ -28,6 +29,7 @@ const (
 // stopped, and retries an event forever.) Undeliverable notifications are dropped, since a webhook only
 // makes others check sooner.
 type hookSender struct {
+	env         *env.Env
 	url, secret string
 	notify      func(ctx context.Context, body []byte) error // nil: post to url
 	log         *slog.Logger
@@ -60,7 +62,7 @@ type hookRequest struct {
 func newHookSender(cfg Config, log *slog.Logger) *hookSender {
 	transport := redial.New(cfg.Env, nil, func(t *http.Transport) { t.Proxy = nil })
 	return &hookSender{
-		url: cfg.HookURL, secret: cfg.HookSecret, notify: cfg.Notify, log: log,
+		url: cfg.HookURL, secret: cfg.HookSecret, notify: cfg.Notify, env: cfg.Env, log: log,
 		queue:  make(chan hookEvent, hookQueue),
 		client: &http.Client{Timeout: hookTimeout, Transport: transport},
 	}
@@ -135,7 +137,7 @@ func (s *hookSender) watch(next http.Handler) http.Handler {
 			return
 		}
 		e := hookEvent{
-			ID: rand.Text(), Timestamp: time.Now().UTC(), Action: "push",
+			ID: rand.Text(), Timestamp: s.env.Now().UTC(), Action: "push",
 			Target:  hookTarget{Repository: repo},
 			Request: hookRequest{Addr: r.RemoteAddr, Host: r.Host, Method: r.Method, UserAgent: r.UserAgent()},
 		}

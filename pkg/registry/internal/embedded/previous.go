@@ -19,7 +19,7 @@ func (u *usage) historyPath(repo, tag string) string {
 // noteShown records that a tag has shown a manifest until now.
 func (u *usage) noteShown(repo, tag, digest string) error {
 	link := filepath.Join(u.historyPath(repo, tag), digestPath(digest), linkFile)
-	return ignoreGone(os.Chtimes(link, time.Time{}, time.Now()))
+	return ignoreGone(os.Chtimes(link, time.Time{}, u.env.Now()))
 }
 
 // keepPrevious marks the manifests that tags have shown since a time, unless they were deleted. Earlier lists of

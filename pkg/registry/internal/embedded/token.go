@@ -49,7 +49,7 @@ func (t tokens) sign(text string, stamp []byte) string {
 }
 
 // valid checks a token of a user who still has the same password.
-func (t tokens) valid(token string, stampOf func(user string) ([]byte, bool)) bool {
+func (t tokens) valid(token string, stampOf func(user string) ([]byte, bool), now time.Time) bool {
 	i := strings.LastIndex(token, ".")
 	name, expiry, ok := strings.Cut(token[:max(i, 0)], ".")
 	user, err := base64.RawURLEncoding.DecodeString(name)
@@ -61,7 +61,7 @@ func (t tokens) valid(token string, stampOf func(user string) ([]byte, bool)) bo
 		return false
 	}
 	until, err := strconv.ParseInt(expiry, 10, 64)
-	return err == nil && time.Now().Before(time.Unix(until, 0))
+	return err == nil && now.Before(time.Unix(until, 0))
 }
 
 // onlyPulls reports whether a token is requested for pulls and nothing else. "docker login" names no scope.
@@ -81,7 +81,7 @@ func (g *gate) serveToken(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "use GET", http.StatusMethodNotAllowed)
 		return
 	}
-	token, now := anonymousToken, time.Now()
+	token, now := anonymousToken, g.env.Now()
 	if name, password, ok := r.BasicAuth(); ok {
 		if _, _, err := g.verify(r, name, password); err == nil {
 			stamp, _ := g.users.Get().Stamp(name)

@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
@@ -39,7 +40,8 @@ const (
 // object out of its place before it checks the time again. So either it sees the new time and restores the
 // object, or the request finds nothing.
 type usage struct {
-	root string // .../docker/registry/v2
+	env  *env.Env // may be nil
+	root string   // .../docker/registry/v2
 	// renewal is the age at which a time of use is renewed.
 	renewal time.Duration
 	// leftOut returns the digests in an index that a repository need not have.

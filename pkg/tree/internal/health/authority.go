@@ -82,17 +82,17 @@ func (t *Table) mayName(s *Source, site string) bool {
 
 // isGone reports whether there has been no contact with a group for so long that its sites may be elsewhere.
 func (t *Table) isGone(group string) bool {
-	since := t.began
+	away := time.Since(t.began)
 	if e := t.groups[group]; e.known() {
 		h := e.msg.(*treev1.GroupHealth)
 		if e.via != nil && e.via.live && !h.GetLost() {
 			return false
 		}
 		if h.GetLastContact().IsValid() {
-			since = h.GetLastContact().AsTime()
+			away = t.Env.Since(h.GetLastContact().AsTime())
 		}
 	}
-	return t.Gone > 0 && time.Since(since) >= t.Gone
+	return t.Gone > 0 && away >= t.Gone
 }
 
 // refuse notes that a source reports on a site that belongs elsewhere, if that is why its report is ignored.

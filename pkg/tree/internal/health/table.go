@@ -110,7 +110,7 @@ type Table struct {
 	Gone time.Duration
 	// Newest returns the newest position of headquarters. Nil: it is not known for sure.
 	Newest func() *catalogv1.Position
-	// Env may shrink the bounds of the own report. It may be nil.
+	// Env has the clock, and may shrink the bounds of the own report. It may be nil.
 	Env *env.Env
 
 	began   time.Time
@@ -387,7 +387,7 @@ func (t *Table) appendTo(u *treev1.HealthUpdate, e *entry) {
 // NoteContact records that a source sent a message.
 func (t *Table) NoteContact(s *Source) {
 	t.mu.Lock()
-	s.contact = time.Now()
+	s.contact = t.Env.Now()
 	t.mu.Unlock()
 }
 
@@ -401,7 +401,7 @@ func (t *Table) NoteRest(s *Source, rest time.Duration) {
 // Join returns a new live source: a member of this group or, without a site, one that reports on a whole
 // subtree.
 func (t *Table) Join(group, site string) *Source {
-	return &Source{group: group, site: site, live: true, contact: time.Now(), usage: &usage{}}
+	return &Source{group: group, site: site, live: true, contact: t.Env.Now(), usage: &usage{}}
 }
 
 // JoinChild returns a new live source for a child group, for which a site speaks. If the site is not known as
@@ -539,7 +539,8 @@ func (t *Table) NoteDown(group, site string, why *treev1.Trouble) bool {
 	h.Down = &treev1.Trouble{Cause: why.Cause, ExactCause: why.ExactCause, Summary: why.Summary, Mend: why.Mend, Error: why.Error}
 	shortenTrouble(h.Down)
 	h.Disk, h.RegistryDisk = nil, nil // the free space of long ago would contradict it
-	if h.Reason = h.Down.Summary; t.set(e, h, e.via) {
+	h.Reason = h.Down.Summary
+	if t.set(e, h, e.via) {
 		t.Changed.Notify()
 	}
 	return true

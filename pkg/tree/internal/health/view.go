@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -64,7 +63,7 @@ func (t *Table) Read(refs []catalog.Ref) (
 			continue
 		}
 		h := e.msg.(*treev1.GroupHealth)
-		if at := e.contact(h.Lost || h.LastContact != nil); at != nil {
+		if at := t.contact(e, h.Lost || h.LastContact != nil); at != nil {
 			h = proto.CloneOf(h)
 			h.LastContact = at
 		}
@@ -105,7 +104,7 @@ func (t *Table) ReadSite(site string) *treev1.SiteHealth {
 
 func (t *Table) readSite(e *entry) *treev1.SiteHealth {
 	h := t.withIndex(t.unlessCloned(e.msg.(*treev1.SiteHealth)))
-	if at := e.contact(h.State == Unreachable || h.State == Unknown && !h.Starting); at != nil {
+	if at := t.contact(e, h.State == Unreachable || h.State == Unknown && !h.Starting); at != nil {
 		h = proto.CloneOf(h)
 		h.LastContact = at
 	}
@@ -158,9 +157,9 @@ func (t *Table) IndexedRefs(site string, records Catalog, limit int) (refs []cat
 
 // contact returns when the source of an entry last sent a message, while it is connected. Otherwise the entry
 // has the time. A source at rest counts as in contact until its next message is due.
-func (e *entry) contact(lost bool) *timestamppb.Timestamp {
+func (t *Table) contact(e *entry, lost bool) *timestamppb.Timestamp {
 	if e.via == nil || !e.via.live || lost {
 		return nil
 	}
-	return timestamppb.New(e.via.contact.Add(min(time.Since(e.via.contact), e.via.rest)))
+	return timestamppb.New(e.via.contact.Add(min(t.Env.Since(e.via.contact), e.via.rest)))
 }

@@ -16,9 +16,9 @@ import (
 const (
 	// diskPause is the pause between attempts to write to a disk that fails.
 	diskPause = time.Second
-	// A write is stalled after leastStall, or after twice the time of the slowest one within slowMemory, up to
-	// mostStall. So a disk that is merely slow causes one election, and not one for each write.
-	leastStall, mostStall, slowMemory = 15 * time.Second, 2 * time.Minute, time.Hour
+	// A write is stalled after minStall, or after twice the time of the slowest one within slowMemory, up to
+	// maxStall. So a disk that is merely slow causes one election, and not one for each write.
+	minStall, maxStall, slowMemory = 15 * time.Second, 2 * time.Minute, time.Hour
 )
 
 // ErrStalled means that a write has not returned for a long time.
@@ -100,7 +100,7 @@ func (d *Disk) try(op string, write func() error) (err error) {
 	if !stall.Stop() {
 		<-noted
 	}
-	if took := time.Since(began); took > leastStall/2 && took < mostStall {
+	if took := time.Since(began); took > minStall/2 && took < maxStall {
 		d.mu.Lock()
 		d.slowest, d.slowAt = max(d.slowest, took), time.Now()
 		d.mu.Unlock()
@@ -115,7 +115,7 @@ func (d *Disk) stallTime() time.Duration {
 	if time.Since(d.slowAt) > slowMemory {
 		d.slowest = 0
 	}
-	return min(max(2*d.slowest, leastStall), mostStall)
+	return min(max(2*d.slowest, minStall), maxStall)
 }
 
 // retry writes until it succeeds or stop is called.

@@ -51,6 +51,7 @@ const (
 	AdminService_SaveCatalog_FullMethodName       = "/fanout.admin.v1.AdminService/SaveCatalog"
 	AdminService_RestoreCatalog_FullMethodName    = "/fanout.admin.v1.AdminService/RestoreCatalog"
 	AdminService_AcceptEpoch_FullMethodName       = "/fanout.admin.v1.AdminService/AcceptEpoch"
+	AdminService_AcceptClock_FullMethodName       = "/fanout.admin.v1.AdminService/AcceptClock"
 	AdminService_StartRollout_FullMethodName      = "/fanout.admin.v1.AdminService/StartRollout"
 	AdminService_Rollouts_FullMethodName          = "/fanout.admin.v1.AdminService/Rollouts"
 	AdminService_SteerRollout_FullMethodName      = "/fanout.admin.v1.AdminService/SteerRollout"
@@ -169,6 +170,8 @@ type AdminServiceClient interface {
 	RestoreCatalog(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[RestoreCatalogRequest, RestoreCatalogResponse], error)
 	// AcceptEpoch lets this group follow a catalog that does not continue the one it has.
 	AcceptEpoch(ctx context.Context, in *AcceptEpochRequest, opts ...grpc.CallOption) (*AcceptEpochResponse, error)
+	// AcceptClock makes this agent believe the clock of its machine. It is not forwarded.
+	AcceptClock(ctx context.Context, in *AcceptClockRequest, opts ...grpc.CallOption) (*AcceptClockResponse, error)
 	// StartRollout starts a rollout, which promotes refs. With dry_run, it only returns what it would do.
 	// Headquarters only.
 	// INVALID_ARGUMENT: the plan is not valid; the message lists every mistake. FAILED_PRECONDITION: another
@@ -617,6 +620,16 @@ func (c *adminServiceClient) AcceptEpoch(ctx context.Context, in *AcceptEpochReq
 	return out, nil
 }
 
+func (c *adminServiceClient) AcceptClock(ctx context.Context, in *AcceptClockRequest, opts ...grpc.CallOption) (*AcceptClockResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AcceptClockResponse)
+	err := c.cc.Invoke(ctx, AdminService_AcceptClock_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) StartRollout(ctx context.Context, in *StartRolloutRequest, opts ...grpc.CallOption) (*StartRolloutResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StartRolloutResponse)
@@ -976,6 +989,8 @@ type AdminServiceServer interface {
 	RestoreCatalog(grpc.ClientStreamingServer[RestoreCatalogRequest, RestoreCatalogResponse]) error
 	// AcceptEpoch lets this group follow a catalog that does not continue the one it has.
 	AcceptEpoch(context.Context, *AcceptEpochRequest) (*AcceptEpochResponse, error)
+	// AcceptClock makes this agent believe the clock of its machine. It is not forwarded.
+	AcceptClock(context.Context, *AcceptClockRequest) (*AcceptClockResponse, error)
 	// StartRollout starts a rollout, which promotes refs. With dry_run, it only returns what it would do.
 	// Headquarters only.
 	// INVALID_ARGUMENT: the plan is not valid; the message lists every mistake. FAILED_PRECONDITION: another
@@ -1147,6 +1162,9 @@ func (UnimplementedAdminServiceServer) RestoreCatalog(grpc.ClientStreamingServer
 }
 func (UnimplementedAdminServiceServer) AcceptEpoch(context.Context, *AcceptEpochRequest) (*AcceptEpochResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AcceptEpoch not implemented")
+}
+func (UnimplementedAdminServiceServer) AcceptClock(context.Context, *AcceptClockRequest) (*AcceptClockResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AcceptClock not implemented")
 }
 func (UnimplementedAdminServiceServer) StartRollout(context.Context, *StartRolloutRequest) (*StartRolloutResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method StartRollout not implemented")
@@ -1718,6 +1736,24 @@ func _AdminService_AcceptEpoch_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_AcceptClock_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AcceptClockRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).AcceptClock(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_AcceptClock_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).AcceptClock(ctx, req.(*AcceptClockRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_StartRollout_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(StartRolloutRequest)
 	if err := dec(in); err != nil {
@@ -2198,6 +2234,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "AcceptEpoch",
 			Handler:    _AdminService_AcceptEpoch_Handler,
+		},
+		{
+			MethodName: "AcceptClock",
+			Handler:    _AdminService_AcceptClock_Handler,
 		},
 		{
 			MethodName: "StartRollout",

@@ -13,6 +13,7 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -36,7 +37,9 @@ type JoinRequest struct {
 	// use the token.
 	Signature []byte `protobuf:"bytes,3,opt,name=signature,proto3" json:"signature,omitempty"`
 	// hops is how often the request was forwarded.
-	Hops          uint32 `protobuf:"varint,4,opt,name=hops,proto3" json:"hops,omitempty"`
+	Hops uint32 `protobuf:"varint,4,opt,name=hops,proto3" json:"hops,omitempty"`
+	// time is as in RenewRequest.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -97,6 +100,13 @@ func (x *JoinRequest) GetHops() uint32 {
 		return x.Hops
 	}
 	return 0
+}
+
+func (x *JoinRequest) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
 }
 
 // Application describes the new site or user.
@@ -374,7 +384,10 @@ type RenewRequest struct {
 	// signature of the certificate with its own key.
 	Signature []byte `protobuf:"bytes,2,opt,name=signature,proto3" json:"signature,omitempty"`
 	// hops is how often the request was forwarded.
-	Hops          uint32 `protobuf:"varint,3,opt,name=hops,proto3" json:"hops,omitempty"`
+	Hops uint32 `protobuf:"varint,3,opt,name=hops,proto3" json:"hops,omitempty"`
+	// time is what the clock of the site's machine shows. It is not signed, and can only confirm to headquarters that
+	// its own machine was off for as long as its clock says.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -428,6 +441,13 @@ func (x *RenewRequest) GetHops() uint32 {
 		return x.Hops
 	}
 	return 0
+}
+
+func (x *RenewRequest) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
 }
 
 // RenewResponse has the new certificate.
@@ -609,12 +629,13 @@ var File_fanout_join_v1_join_proto protoreflect.FileDescriptor
 
 const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\n" +
-	"\x19fanout/join/v1/join.proto\x12\x0efanout.join.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a\x1egoogle/protobuf/duration.proto\"w\n" +
+	"\x19fanout/join/v1/join.proto\x12\x0efanout.join.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1ffanout/catalog/v1/catalog.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa7\x01\n" +
 	"\vJoinRequest\x12 \n" +
 	"\vapplication\x18\x01 \x01(\fR\vapplication\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\fR\x05token\x12\x1c\n" +
 	"\tsignature\x18\x03 \x01(\fR\tsignature\x12\x12\n" +
-	"\x04hops\x18\x04 \x01(\rR\x04hops\"\x88\x01\n" +
+	"\x04hops\x18\x04 \x01(\rR\x04hops\x12.\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x88\x01\n" +
 	"\vApplication\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x18\n" +
@@ -638,11 +659,12 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +
 	"\rRolloutChecks\x12\x10\n" +
 	"\x03any\x18\x01 \x01(\bR\x03any\x12\x18\n" +
-	"\aorigins\x18\x02 \x03(\tR\aorigins\"V\n" +
+	"\aorigins\x18\x02 \x03(\tR\aorigins\"\x86\x01\n" +
 	"\fRenewRequest\x12\x14\n" +
 	"\x05chain\x18\x01 \x03(\fR\x05chain\x12\x1c\n" +
 	"\tsignature\x18\x02 \x01(\fR\tsignature\x12\x12\n" +
-	"\x04hops\x18\x03 \x01(\rR\x04hops\"z\n" +
+	"\x04hops\x18\x03 \x01(\rR\x04hops\x12.\n" +
+	"\x04time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"z\n" +
 	"\rRenewResponse\x12\x14\n" +
 	"\x05chain\x18\x01 \x03(\fR\x05chain\x12 \n" +
 	"\vauthorities\x18\x02 \x03(\fR\vauthorities\x121\n" +
@@ -681,27 +703,30 @@ var file_fanout_join_v1_join_proto_goTypes = []any{
 	(*CopyAuthorityRequest)(nil),  // 6: fanout.join.v1.CopyAuthorityRequest
 	(*CopyAuthorityResponse)(nil), // 7: fanout.join.v1.CopyAuthorityResponse
 	nil,                           // 8: fanout.join.v1.JoinResponse.MembersEntry
-	(*v1.GroupSettings)(nil),      // 9: fanout.catalog.v1.GroupSettings
-	(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
-	(*v1.Authority)(nil),          // 11: fanout.catalog.v1.Authority
+	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
+	(*v1.GroupSettings)(nil),      // 10: fanout.catalog.v1.GroupSettings
+	(*durationpb.Duration)(nil),   // 11: google.protobuf.Duration
+	(*v1.Authority)(nil),          // 12: fanout.catalog.v1.Authority
 }
 var file_fanout_join_v1_join_proto_depIdxs = []int32{
-	8,  // 0: fanout.join.v1.JoinResponse.members:type_name -> fanout.join.v1.JoinResponse.MembersEntry
-	9,  // 1: fanout.join.v1.JoinResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	3,  // 2: fanout.join.v1.JoinResponse.rollout_checks:type_name -> fanout.join.v1.RolloutChecks
-	10, // 3: fanout.join.v1.JoinResponse.certificate_lifetime:type_name -> google.protobuf.Duration
-	11, // 4: fanout.join.v1.CopyAuthorityRequest.have:type_name -> fanout.catalog.v1.Authority
-	0,  // 5: fanout.join.v1.JoinService.Join:input_type -> fanout.join.v1.JoinRequest
-	4,  // 6: fanout.join.v1.JoinService.Renew:input_type -> fanout.join.v1.RenewRequest
-	6,  // 7: fanout.join.v1.JoinService.CopyAuthority:input_type -> fanout.join.v1.CopyAuthorityRequest
-	2,  // 8: fanout.join.v1.JoinService.Join:output_type -> fanout.join.v1.JoinResponse
-	5,  // 9: fanout.join.v1.JoinService.Renew:output_type -> fanout.join.v1.RenewResponse
-	7,  // 10: fanout.join.v1.JoinService.CopyAuthority:output_type -> fanout.join.v1.CopyAuthorityResponse
-	8,  // [8:11] is the sub-list for method output_type
-	5,  // [5:8] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	9,  // 0: fanout.join.v1.JoinRequest.time:type_name -> google.protobuf.Timestamp
+	8,  // 1: fanout.join.v1.JoinResponse.members:type_name -> fanout.join.v1.JoinResponse.MembersEntry
+	10, // 2: fanout.join.v1.JoinResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	3,  // 3: fanout.join.v1.JoinResponse.rollout_checks:type_name -> fanout.join.v1.RolloutChecks
+	11, // 4: fanout.join.v1.JoinResponse.certificate_lifetime:type_name -> google.protobuf.Duration
+	9,  // 5: fanout.join.v1.RenewRequest.time:type_name -> google.protobuf.Timestamp
+	12, // 6: fanout.join.v1.CopyAuthorityRequest.have:type_name -> fanout.catalog.v1.Authority
+	0,  // 7: fanout.join.v1.JoinService.Join:input_type -> fanout.join.v1.JoinRequest
+	4,  // 8: fanout.join.v1.JoinService.Renew:input_type -> fanout.join.v1.RenewRequest
+	6,  // 9: fanout.join.v1.JoinService.CopyAuthority:input_type -> fanout.join.v1.CopyAuthorityRequest
+	2,  // 10: fanout.join.v1.JoinService.Join:output_type -> fanout.join.v1.JoinResponse
+	5,  // 11: fanout.join.v1.JoinService.Renew:output_type -> fanout.join.v1.RenewResponse
+	7,  // 12: fanout.join.v1.JoinService.CopyAuthority:output_type -> fanout.join.v1.CopyAuthorityResponse
+	10, // [10:13] is the sub-list for method output_type
+	7,  // [7:10] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_fanout_join_v1_join_proto_init() }

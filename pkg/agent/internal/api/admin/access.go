@@ -10,7 +10,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
@@ -27,7 +26,6 @@ import (
 // AccessHandlers manage roles, tokens and revocations, and show the log of calls.
 type AccessHandlers struct {
 	*Base
-	Env      *env.Env
 	Identity *identity.Source // nil without TLS
 	CallLog  *calls.Log
 	Issuer   *issuer.Issuer

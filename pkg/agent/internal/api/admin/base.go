@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
@@ -23,6 +24,7 @@ import (
 // Base is what all handlers need: it identifies the caller, resolves names, and finds the agent that answers.
 type Base struct {
 	Config   *config.Config
+	Env      *env.Env
 	Node     *member.Member
 	Router   *route.Router
 	Overview *overview.Overview

@@ -17,7 +17,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
@@ -31,7 +30,6 @@ import (
 // CatalogHandlers save and restore the catalog, and manage its policies, takeovers and waiting deletions.
 type CatalogHandlers struct {
 	*Base
-	Env     *env.Env
 	Desired *desired.View
 	Faults  *faults.Known
 }

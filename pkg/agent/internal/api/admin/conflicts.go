@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -106,7 +105,7 @@ func (s *RecordHandlers) resolveConflict(
 		return nil, status.Errorf(codes.NotFound, "no conflict over %s is listed; 'fanoutctl conflicts' lists all", ref)
 	}
 	p := &catalogv1.Publish{Expect: record.GetRevision(), Repository: ref.Repository, Tag: ref.Tag,
-		PushedAt: timestamppb.New(time.Now())}
+		PushedAt: timestamppb.New(s.Env.Now())}
 	for _, c := range losers {
 		if d := c.GetTarget().GetDigest(); !slices.Contains(p.Settles, d) && len(p.Settles) < maxResolved {
 			p.Settles = append(p.Settles, d)

@@ -109,7 +109,7 @@ func (s *StatusHandlers) describe(ctx context.Context, name, actor, noRoot strin
 	if err != nil {
 		return nil, err
 	}
-	d := &adminv1.DescribeResponse{Kind: x.kind, Name: x.name, AsOf: timestamppb.Now(),
+	d := &adminv1.DescribeResponse{Kind: x.kind, Name: x.name, AsOf: timestamppb.New(s.Env.Now()),
 		Headquarters: s.Config.Headquarters()}
 	group, site := x.name, ""
 	switch x.kind {
@@ -257,7 +257,7 @@ func (s *StatusHandlers) describeRef(ctx context.Context, d *adminv1.DescribeRes
 		return // its record was removed just now
 	}
 	d.Record, d.Shown = rec, s.Desired.Project(rec)
-	if note := urgentNote(rec); note != "" {
+	if note := urgentNote(rec, s.Env.Now()); note != "" {
 		d.Notes = append(d.Notes, note)
 	}
 	d.Sites = s.Overview.WhereNow(ctx, nil, ref, rec).GetSites()

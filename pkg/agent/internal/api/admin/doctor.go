@@ -92,8 +92,26 @@ func (s *SiteHandlers) doctorAt(ctx context.Context, site, actor string) (*admin
 
 // Version implements adminv1.AdminServiceServer.
 func (s *SiteHandlers) Version(context.Context, *adminv1.VersionRequest) (*adminv1.VersionResponse, error) {
-	return &adminv1.VersionResponse{Version: s.AgentVersion, Site: s.Config.Site,
-		Group: s.Config.Group, Now: timestamppb.Now(), FabricAddress: s.Config.Fabric.Advertise}, nil
+	resp := &adminv1.VersionResponse{Version: s.AgentVersion, Site: s.Config.Site,
+		Group: s.Config.Group, Now: timestamppb.New(s.Env.Now()), FabricAddress: s.Config.Fabric.Advertise}
+	if s.Env.ClockDoubt() != nil {
+		resp.MachineTime = timestamppb.New(s.Env.Machine())
+	}
+	return resp, nil
+}
+
+// AcceptClock implements adminv1.AdminServiceServer.
+func (s *SiteHandlers) AcceptClock(ctx context.Context, _ *adminv1.AcceptClockRequest) (*adminv1.AcceptClockResponse, error) {
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	doubted := s.Env.ClockDoubt() != nil
+	if doubted {
+		s.Env.Clock.Accept()
+	}
+	s.Events.Normal("ClockAccepted", "", actor+" accepted the clock of "+s.Config.Site)
+	return &adminv1.AcceptClockResponse{Site: s.Config.Site, Now: timestamppb.New(s.Env.Now()), Changed: doubted}, nil
 }
 
 // Ready implements adminv1.AdminServiceServer.

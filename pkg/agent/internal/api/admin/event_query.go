@@ -308,7 +308,7 @@ func inOrder(list []*adminv1.EventsResponse) []*adminv1.EventsResponse {
 
 // notAsked returns the event that the events of a source are missing.
 func (q *eventQuery) notAsked(t *eventSource, err error) *adminv1.EventsResponse {
-	ev := &adminv1.EventsResponse{Time: timestamppb.Now(), First: timestamppb.Now(), Type: "Warning", Reason: view.NotAsked,
+	ev := &adminv1.EventsResponse{Time: timestamppb.New(q.base.Env.Now()), First: timestamppb.New(q.base.Env.Now()), Type: "Warning", Reason: view.NotAsked,
 		Site: q.base.Config.Site, Count: 1}
 	ev.Message = "the events of " + cmp.Or(t.site, t.group) + " are not among these: " + wording.Of(err)
 	if q.subject.kind == kindRef {

@@ -56,7 +56,7 @@ func (s *EventHandlers) Events(
 		if ref, isRef := followedRef(req); status.Code(err) == codes.NotFound && isRef {
 			x, err = subject{kindRef, ref.String()}, nil
 			if !s.Tunnel {
-				ev := &adminv1.EventsResponse{Time: timestamppb.Now(), First: timestamppb.Now(), Type: "Normal",
+				ev := &adminv1.EventsResponse{Time: timestamppb.New(s.Env.Now()), First: timestamppb.New(s.Env.Now()), Type: "Normal",
 					Reason: view.NotKnown, Site: s.Config.Site, Ref: ref.String(), Count: 1}
 				ev.Message = "it is not in the catalog yet; its events are shown when they come" +
 					s.Overview.Nearby(ref)

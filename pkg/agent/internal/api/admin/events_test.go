@@ -26,7 +26,7 @@ import (
 
 // baseOf returns the base of an agent that never runs. It has only a configuration and events.
 func baseOf(site, group string) *Base {
-	return &Base{Config: &config.Config{Site: site, Group: group}, Events: telemetry.NewEvents(site, nil), Node: new(member.Member)}
+	return &Base{Config: &config.Config{Site: site, Group: group}, Events: telemetry.NewEvents(nil, site, nil), Node: new(member.Member)}
 }
 
 // TestAsking_Fresh: whether an event is new depends on the clock of its site alone. A report that a site

@@ -46,7 +46,7 @@ func (s *GroupHandlers) SetFreeze(
 		return nil, changeStatus(err)
 	}
 	if req.GetThaw() {
-		over := before != nil && !before.GetUntil().AsTime().After(time.Now())
+		over := before != nil && !before.GetUntil().AsTime().After(s.Env.Now())
 		s.Logger.Info("the group was thawed", "actor", actor)
 		if unchanged == "" {
 			s.Events.Normal("Thawed", "", group+", by "+actor)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"strings"
-	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -75,7 +74,7 @@ func (s *LinkHandlers) gatherLinks(
 			fetching[h.GetGroup()] = true
 		}
 	}
-	traffic.AddRoutes(r.Links, budgets.NewLimits(s.Node.Catalog(), s.Config.Group, view.Groups), fetching, time.Now())
+	traffic.AddRoutes(r.Links, budgets.NewLimits(s.Node.Catalog(), s.Config.Group, view.Groups), fetching, s.Env.Now())
 	route.SortAbsent(r.Absent)
 	return r
 }

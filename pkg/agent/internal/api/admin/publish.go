@@ -17,7 +17,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/waitgoal"
 	"github.com/fanout-io/fanout/internal/text/phrase"
@@ -44,7 +43,6 @@ import (
 // PublishHandlers publish tags and pin digests.
 type PublishHandlers struct {
 	*Base
-	Env       *env.Env
 	Registry  *local.Registry // nil at a witness
 	Desired   *desired.View
 	Refs      *refs.Table
@@ -214,7 +212,7 @@ func (s *PublishHandlers) publishOnce(
 		return nil, err
 	}
 	defer release()
-	observedAt := time.Now()
+	observedAt := s.Env.Now()
 	observed, err := s.Registry.Observe(ctx, ref)
 	if errors.Is(err, registry.ErrProxyCache) {
 		return nil, fmt.Errorf("%w: %w", errNothingNew, err)
@@ -435,8 +433,8 @@ func (s *PublishHandlers) publishProgress(rec *catalogv1.Record, w *adminv1.Wher
 			out.Copies++
 		}
 	}
-	out.Urgent = catalog.Urgent(rec, time.Now())
-	notes := []string{urgentNote(rec)}
+	out.Urgent = catalog.Urgent(rec, s.Env.Now())
+	notes := []string{urgentNote(rec, s.Env.Now())}
 	for _, site := range w.GetSites() {
 		if causes.Exact(site.GetTrouble()) == causes.CauseCloned && !slices.Contains(notes, site.GetReason()) {
 			notes = append(notes, site.GetReason())

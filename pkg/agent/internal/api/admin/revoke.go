@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -50,6 +51,10 @@ func (s *AccessHandlers) revoke(
 		s.Events.Normal("RevocationUndone", "", fmt.Sprintf("%s, by %s", id, actor))
 	default:
 		s.Events.Warning("CertificateRevoked", "", fmt.Sprintf("%s, by %s", id, actor))
+	}
+	if s.Env.ClockDoubt() != nil && !req.GetUndo() {
+		return nil, status.Errorf(codes.FailedPrecondition, "only the certificates of %s from before %s are revoked, since %s does not "+
+			"believe its clock; see 'fanoutctl doctor', and repeat this command afterwards", id, s.Env.Now().UTC().Format(time.RFC3339), s.Config.Site)
 	}
 	return &adminv1.RevokeResponse{Id: id.String()}, nil
 }

@@ -14,7 +14,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/access"
@@ -29,7 +28,6 @@ import (
 // RolloutHandlers store plans, and start, show and steer rollouts.
 type RolloutHandlers struct {
 	*Base
-	Env      *env.Env
 	Planner  *promotion.Planner
 	Releases *promotion.Turns
 	Tracer   telemetry.Tracer
@@ -73,7 +71,7 @@ func (s *RolloutHandlers) Rollouts(
 		func() error {
 			return s.Router.Repeat(ctx, req.GetWatch(), 0, func() error {
 				if req.GetId() == "" {
-					return rollout.List(s.Node.Catalog(), req, s.Logger, stream.Send)
+					return rollout.List(s.Node.Catalog(), req, s.Env.Now(), s.Logger, stream.Send)
 				}
 				r, err := s.Node.Catalog().FindRollout(req.GetId())
 				if err != nil {
@@ -82,7 +80,7 @@ func (s *RolloutHandlers) Rollouts(
 				if r == nil {
 					return noRollout(req.GetId())
 				}
-				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.Now(), Rollouts: []*catalogv1.Rollout{r},
+				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.New(s.Env.Now()), Rollouts: []*catalogv1.Rollout{r},
 					Sites: s.Overview.RolloutSites(ctx, req.GetWatch(), r), Shared: s.Node.Catalog().Shared(r),
 					WithoutWave: s.Overview.WithoutWave(r), HalfWay: s.Node.Catalog().HalfWay(r)})
 			})

@@ -62,9 +62,9 @@ func (s *AccessHandlers) createToken(
 		return nil, status.Errorf(codes.FailedPrecondition, "no agent of %s is known, which the new site would ask; let one join first",
 			grouppath.Parent(req.GetGroup()))
 	}
-	t.Key, t.CreatedBy, t.EndsAt = req.GetKey(), actor, timestamppb.New(time.Now().Add(valid))
+	t.Key, t.CreatedBy, t.EndsAt = req.GetKey(), actor, timestamppb.New(s.Env.Now().Add(valid))
 	table := s.Node.Catalog().Access()
-	issuer.Stamp(ctx, table, t)
+	issuer.Stamp(ctx, table, t, s.Env.Now())
 	if why := issuer.Void(table, t); why != "" { // the member that forwarded the call did not know yet
 		return nil, status.Error(codes.PermissionDenied, "the token would not be valid: "+why)
 	}
@@ -91,7 +91,7 @@ func (s *AccessHandlers) createToken(
 func (s *AccessHandlers) Tokens(ctx context.Context, req *adminv1.TokensRequest) (*adminv1.TokensResponse, error) {
 	return atHeadquarters(ctx, s.Base, "list tokens", route.ReadCatalog, req, adminv1.AdminServiceClient.Tokens,
 		func(ctx context.Context, _ *adminv1.TokensRequest, _ string) (*adminv1.TokensResponse, error) {
-			now, snap := time.Now(), s.Node.Catalog()
+			now, snap := s.Env.Now(), s.Node.Catalog()
 			return &adminv1.TokensResponse{Tokens: slices.DeleteFunc(snap.Tokens(), func(t *catalogv1.JoinToken) bool {
 				return !t.GetEndsAt().AsTime().After(now) || issuer.Void(snap.Access(), t) != "" ||
 					guard.Allow(ctx, access.Action{Verb: access.View, Group: t.GetGroup()}) != nil

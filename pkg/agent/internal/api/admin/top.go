@@ -53,7 +53,7 @@ func (s *StatusHandlers) Top(ctx context.Context, req *adminv1.TopRequest) (*adm
 
 // ownTransfers lists the transfers of this site.
 func (s *StatusHandlers) ownTransfers() *adminv1.TopResponse {
-	t := &adminv1.TopResponse{AsOf: timestamppb.Now()}
+	t := &adminv1.TopResponse{AsOf: timestamppb.New(s.Env.Now())}
 	roster := s.Node.Roster()
 	for _, f := range source.Transfers(s.Fetcher.Active()) {
 		t.Transfers = append(t.Transfers, s.transferOf(f, roster))

@@ -38,7 +38,6 @@ import (
 // RecordHandlers change published records: they unpublish, undo, purge, and resolve conflicts.
 type RecordHandlers struct {
 	*Base
-	Env       *env.Env
 	Registry  *local.Registry // nil at a witness
 	Desired   *desired.View
 	Content   *source.Local

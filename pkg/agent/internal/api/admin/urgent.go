@@ -24,8 +24,8 @@ func (s *PublishHandlers) raise(ctx context.Context, rec *catalogv1.Record) (*ca
 }
 
 // urgentNote says until when a record is urgent; "" if it is not. An older fanoutctl reads its first words.
-func urgentNote(rec *catalogv1.Record) string {
-	if !catalog.Urgent(rec, time.Now()) {
+func urgentNote(rec *catalogv1.Record, now time.Time) string {
+	if !catalog.Urgent(rec, now) {
 		return ""
 	}
 	return "it is urgent until " + rec.GetLifecycle().GetUrgentUntil().AsTime().Format(time.RFC3339)

@@ -59,7 +59,7 @@ func (s *StatusHandlers) WhyWithoutRoot(
 	ctx context.Context, ref catalog.Ref, site, noRoot string,
 ) (*adminv1.WhyResponse, error) {
 	record, desired := s.Desired.Record(ref)
-	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now(),
+	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.New(s.Env.Now()),
 		Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)}}
 	fix := "start the members of " + s.Config.Group + " that are down"
 	if site == s.Config.Site {
@@ -114,7 +114,7 @@ func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor s
 		}
 		view = s.Node.Health(ref)
 	}
-	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.Now()}
+	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.New(s.Env.Now())}
 	groups := s.Diagnosis.Route(view, sh.GetGroup())
 	resp.Hops, resp.Notes = s.hops(ctx, view, groups, sh, ref, record, actor)
 	s.addTransfer(resp.Hops)

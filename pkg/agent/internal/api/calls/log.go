@@ -61,7 +61,7 @@ type Call struct {
 type Log struct {
 	dir    string
 	logger *slog.Logger
-	noSync bool
+	env    *env.Env
 
 	mu   sync.Mutex
 	file *os.File
@@ -71,7 +71,7 @@ type Log struct {
 
 // Open opens the log in a directory, or creates it.
 func Open(e *env.Env, dir string, logger *slog.Logger) (*Log, error) {
-	l := &Log{dir: dir, logger: logger, noSync: e.OrReal().NoSync, next: 1}
+	l := &Log{dir: dir, logger: logger, env: e.OrReal(), next: 1}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("opening the log of calls: %w", err)
 	}
@@ -131,7 +131,7 @@ func (l *Log) Begin(c Call) (end func(result, message string)) {
 	c.ID = l.next
 	l.next++
 	l.mu.Unlock()
-	c.At = time.Now().UTC()
+	c.At = l.env.Now().UTC()
 	if c.Result != "" { // it has ended already
 		l.write(c)
 		return func(string, string) {}
@@ -139,7 +139,7 @@ func (l *Log) Begin(c Call) (end func(result, message string)) {
 	l.write(c)
 	return func(result, message string) {
 		c.Result, c.Message = result, phrase.Clip(message, maxText)
-		l.write(Call{ID: c.ID, At: time.Now().UTC(), User: c.User, Action: c.Action, Result: c.Result, Message: c.Message})
+		l.write(Call{ID: c.ID, At: l.env.Now().UTC(), User: c.User, Action: c.Action, Result: c.Result, Message: c.Message})
 	}
 }
 
@@ -163,7 +163,7 @@ func (l *Log) append(line []byte) error {
 	}
 	n, err := l.file.Write(line)
 	l.size += int64(n)
-	if l.noSync {
+	if l.env.NoSync {
 		return err
 	}
 	return errors.Join(err, l.file.Sync())

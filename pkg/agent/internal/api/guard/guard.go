@@ -18,6 +18,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
@@ -52,6 +53,7 @@ type Tables interface {
 // Guard checks the calls that arrive on one way.
 type Guard struct {
 	Group  string // of this agent
+	Env    *env.Env
 	Way    Way
 	TLS    bool // whether callers show certificates
 	Tables Tables
@@ -154,7 +156,7 @@ func (g *Guard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 		err := g.admit(ss.Context(), m, c, req)
 		s.allowed = g.rule(m, c, req)
 		if !c.ends.IsZero() && follows(req) {
-			timer := time.AfterFunc(time.Until(c.ends), func() { cancel(errLoginEnded) })
+			timer := time.AfterFunc(g.Env.Until(c.ends), func() { cancel(errLoginEnded) })
 			context.AfterFunc(ctx, func() { timer.Stop() })
 		}
 		end = g.begin(ss.Context(), info.FullMethod, m, c, req, err)

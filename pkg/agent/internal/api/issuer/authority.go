@@ -42,7 +42,7 @@ func (i *Issuer) Authority(ctx context.Context) (*identity.Authority, error) {
 	case i.Node.Removed():
 		return nil, errors.New("this site was removed from headquarters")
 	}
-	a, err := identity.LoadAuthority(dir, i.Config.TLS.TrustDomain)
+	a, err := i.Identity.LoadAuthority(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -170,8 +170,8 @@ func (i *Issuer) copyAuthority(ctx context.Context) error {
 			errs = append(errs, fmt.Errorf("%s: %s", addr, wording.Of(err)))
 			continue
 		}
-		a, err := identity.ParseAuthority(identity.AuthorityFiles{Certificates: res.GetCertificates(), Key: res.GetKey(),
-			Retired: res.GetRetired()}, i.Config.TLS.TrustDomain, active.GetChangedAt().AsTime())
+		a, err := i.Identity.ParseAuthority(identity.AuthorityFiles{Certificates: res.GetCertificates(), Key: res.GetKey(),
+			Retired: res.GetRetired()}, active.GetChangedAt().AsTime())
 		if err == nil && !catalog.SameAuthority(describe(a), active) {
 			err = errors.New("it has another authority than the current one")
 		}
@@ -194,7 +194,7 @@ func (i *Issuer) takeAuthority(ctx context.Context, a *identity.Authority) error
 		return nil
 	}
 	dir := i.Config.Authority.Dir
-	own, err := identity.LoadAuthority(dir, i.Config.TLS.TrustDomain)
+	own, err := i.Identity.LoadAuthority(dir)
 	if err == nil && !own.Related(a) {
 		return fmt.Errorf("%s has another authority, which is older; move it away", dir)
 	}

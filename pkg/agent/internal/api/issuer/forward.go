@@ -8,7 +8,6 @@ import (
 	"maps"
 	"net"
 	"slices"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -72,11 +71,7 @@ func (i *Issuer) next() (out []string) {
 	if !i.Config.Headquarters() {
 		return slices.Concat(i.Config.Fabric.Parents, i.Config.Fabric.FallbackParents)
 	}
-	for _, m := range i.Node.Catalog().Members() {
-		if m.GetSite() != i.Config.Site && m.GetFabricAddress() != "" {
-			out = append(out, m.GetFabricAddress())
-		}
-	}
+	out = i.Node.OtherAddresses()
 	if len(out) > 0 && i.Node.Roster().Root != "" {
 		return out
 	}
@@ -100,7 +95,7 @@ func (i *Issuer) next() (out []string) {
 
 // askAt asks one agent with this site's certificate. If that has expired or is refused, it asks without one.
 func askAt[Res any](ctx context.Context, i *Issuer, addr string, call ask[Res]) (*Res, error) {
-	if time.Now().Before(i.Identity.NotAfter()) {
+	if i.Env.Now().Before(i.Identity.NotAfter()) {
 		conn, err := i.Peers.Conn(ctx, addr)
 		if err != nil {
 			return nil, status.Error(codes.Unavailable, wording.Error(err))

@@ -21,11 +21,14 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 
+	"github.com/fanout-io/fanout/internal/clock"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/hosts"
@@ -66,6 +69,7 @@ type Service struct {
 // Issuer keeps this site's copy of the authority, and follows revocations and tokens.
 type Issuer struct {
 	Config   *config.Config
+	Env      *env.Env
 	Identity *identity.Source // nil without TLS
 	Node     *member.Member
 	Peers    *peers.Peers
@@ -87,7 +91,7 @@ func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Jo
 	return answer(ctx, i.Issuer, &req.Hops, func(ctx context.Context, c joinv1.JoinServiceClient) (*joinv1.JoinResponse, error) {
 		return c.Join(ctx, req)
 	}, func(ctx context.Context, a *identity.Authority) (*joinv1.JoinResponse, error) {
-		res, err := i.join(ctx, a, app, req.GetToken())
+		res, err := i.join(ctx, a, app, req)
 		i.logJoin(ctx, app.ID, err)
 		return res, err
 	})
@@ -95,8 +99,9 @@ func (i *Service) Join(ctx context.Context, req *joinv1.JoinRequest) (*joinv1.Jo
 
 // join answers at an agent that has the authority. Each step may be repeated.
 func (i *Service) join(
-	ctx context.Context, a *identity.Authority, app *join.Application, key []byte,
+	ctx context.Context, a *identity.Authority, app *join.Application, req *joinv1.JoinRequest,
 ) (*joinv1.JoinResponse, error) {
+	key := req.GetToken()
 	token, err := i.tokenOf(ctx, key, app.ID)
 	if err != nil {
 		return nil, err
@@ -112,6 +117,7 @@ func (i *Service) join(
 		return nil, status.Error(codes.Unavailable, "checking the token: "+wording.Error(err))
 	}
 	if app.ID.IsSite() {
+		i.noteTime(app.ID, req.GetTime())
 		return i.admitSite(ctx, a, app, token)
 	}
 	chain, err := i.issue(a, app.ID, nil, app.Key, token.GetCertificateLifetime().AsDuration())
@@ -238,18 +244,30 @@ func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string
 func (i *Issuer) issue(
 	a *identity.Authority, id identity.ID, hosts []string, key any, lifetime time.Duration,
 ) ([]*x509.Certificate, error) {
-	if own, now := describe(a), i.active(); now != nil && !catalog.SameAuthority(own, now) && !catalog.NewerAuthority(own, now) {
-		return nil, status.Error(codes.Unavailable, "the authority was changed only now; try again") // learned since the call began
-	}
-	at := time.Now()
+	at := i.Env.Now()
 	if r := revocationOf(i.Node.Catalog().Access(), id); r != nil && !r.GetAt().AsTime().Before(at) {
 		at = r.GetAt().AsTime().Add(time.Millisecond)
 	}
-	chain, err := a.IssueWithHosts(id, hosts, key, at, lifetime)
+	return i.signWith(a, func() ([]*x509.Certificate, error) { return a.IssueWithHosts(id, hosts, key, at, lifetime) })
+}
+
+// signWith calls sign, unless the authority was replaced since the call began.
+func (i *Issuer) signWith(a *identity.Authority, sign func() ([]*x509.Certificate, error)) ([]*x509.Certificate, error) {
+	if own, now := describe(a), i.active(); now != nil && !catalog.SameAuthority(own, now) && !catalog.NewerAuthority(own, now) {
+		return nil, status.Error(codes.Unavailable, "the authority was changed only now; try again")
+	}
+	chain, err := sign()
 	if err != nil {
 		return nil, status.Error(codes.Internal, err.Error())
 	}
 	return chain, nil
+}
+
+// noteTime lets a site below headquarters confirm the clock. Without a valid certificate, it can't be asked.
+func (i *Issuer) noteTime(id identity.ID, t *timestamppb.Timestamp) {
+	if id.Group != i.Config.Group && t.IsValid() {
+		i.Env.Clock.Compare(clock.Reading{Site: id.Site, Time: t.AsTime(), Doubted: true, Below: true})
+	}
 }
 
 // revocationOf returns the revocation of a name; nil: there is none.
@@ -294,13 +312,17 @@ func (i *Service) Renew(ctx context.Context, req *joinv1.RenewRequest) (*joinv1.
 			return nil, status.Errorf(codes.PermissionDenied, "%s was revoked by %s; let it join again with a new token, or undo "+
 				"it with 'fanoutctl ca unrevoke site %s --group %s'", id.Site, revocationOf(table, id).GetBy(), id.Site, id.Group)
 		}
-		named := hosts.Of(chain[0]) // the authority has given them to this site
-		issued, err := i.issue(a, id, named, chain[0].PublicKey, i.Config.Authority.Lifetime)
+		i.noteTime(id, req.GetTime())
+		lifetime := i.Config.Authority.Lifetime
+		if id.Group == i.Config.Group {
+			lifetime += i.unconfirmed()
+		}
+		issued, err := i.signWith(a, func() ([]*x509.Certificate, error) { return a.Renew(id, chain[0], i.Env.Now(), lifetime) })
 		if err != nil {
 			return nil, err
 		}
 		res := &joinv1.RenewResponse{Chain: join.EncodeChain(issued), Authorities: join.EncodeChain(a.Certificates())}
-		if len(named) > 0 {
+		if len(hosts.Of(chain[0])) > 0 {
 			res.RegistryCertificate, err = a.IssueForRegistry(issued[0])
 		}
 		return res, err

@@ -70,7 +70,7 @@ func (i *Issuer) checkHosts(t *catalogv1.JoinToken) (err error) {
 	}
 	for _, other := range snap.Tokens() {
 		for _, host := range other.GetRegistryHosts() {
-			if other.GetEndsAt().AsTime().After(time.Now()) {
+			if other.GetEndsAt().AsTime().After(i.Env.Now()) {
 				check(other.GetSite(), host, "delete that site's token with 'fanoutctl token delete "+join.TokenID(other.GetKey())+"'")
 			}
 		}

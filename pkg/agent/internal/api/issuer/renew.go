@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
@@ -31,6 +32,8 @@ const (
 	lonelyAfter = time.Minute
 	// spread bounds the time over which sites renew after the authority has changed.
 	spread = 30 * time.Second
+	// confirmTime is how long headquarters waits for other agents to confirm or refute its clock.
+	confirmTime = time.Minute
 	// leastServing is how long the site's own certificate must still be valid to be good enough for its registry.
 	leastServing = 90 * 24 * time.Hour
 )
@@ -48,6 +51,7 @@ type renewal struct {
 	revoked bool      // the certificate was revoked when it was last checked
 	alone   time.Time // since when the site has had no parent or no root; zero: it has
 	changed time.Time // since when another authority has been current; zero: it is the same
+	last    time.Time // when the certificate was last renewed
 	pause   time.Duration
 }
 
@@ -56,7 +60,7 @@ type renewal struct {
 func (i *Service) KeepCertificate(ctx context.Context) {
 	r := &renewal{}
 	for {
-		now := time.Now()
+		now := i.Env.Now()
 		life := i.Identity.Lifetime()
 		pause := min(renewCheck, life/20)
 		if why := r.due(i.Issuer, now, life); why != "" {
@@ -67,7 +71,7 @@ func (i *Service) KeepCertificate(ctx context.Context) {
 			if err == nil {
 				i.Logger.Info("the certificate was renewed", "reason", why, "not_after", i.Identity.NotAfter())
 				i.problem.Store(nil)
-				*r = renewal{}
+				*r = renewal{last: time.Now()}
 			} else {
 				text := wording.Error(err)
 				if i.Problem() != text && why != lonely { // without a parent it is clear that this fails
@@ -98,6 +102,12 @@ func (r *renewal) due(i *Issuer, now time.Time, life time.Duration) string {
 	if now.After(end.Add(-life/3 + time.Duration(part*float64(life)/15))) {
 		return "its lifetime is nearly over"
 	}
+	if now.Before(cert.NotBefore) && i.Env.ClockDoubt() == nil {
+		return "it has not begun"
+	}
+	if now.Add(i.unconfirmed()).After(end) && time.Since(r.last) > confirmTime {
+		return "it has ended by the clock of this machine, which may be right"
+	}
 	table := i.Node.Catalog().Access()
 	revoked := revokes(table, i.Identity.ID(), identity.IssuedAt(cert))
 	if r.revoked && !revoked {
@@ -107,9 +117,9 @@ func (r *renewal) due(i *Issuer, now time.Time, life time.Duration) string {
 	if !i.changedAuthority(table.GetAuthority()) {
 		r.changed = time.Time{}
 	} else if r.changed.IsZero() {
-		r.changed = now
+		r.changed = time.Now()
 	}
-	if !r.changed.IsZero() && now.Sub(r.changed) >= time.Duration(part*float64(min(spread, life/10))) {
+	if !r.changed.IsZero() && time.Since(r.changed) >= time.Duration(part*float64(min(spread, life/10))) {
 		return "the authority has changed"
 	}
 	roster := i.Node.Roster()
@@ -119,12 +129,21 @@ func (r *renewal) due(i *Issuer, now time.Time, life time.Duration) string {
 			return "the registry needs a certificate that outlasts an outage"
 		}
 	} else if r.alone.IsZero() {
-		r.alone = now
+		r.alone = time.Now()
 	}
-	if !r.alone.IsZero() && now.Sub(r.alone) >= min(lonelyAfter, life/10) {
+	if !r.alone.IsZero() && time.Since(r.alone) >= min(lonelyAfter, life/10) {
 		return lonely
 	}
 	return ""
+}
+
+// unconfirmed returns for how long this member of headquarters may have been off, if nobody has told it. Its certificate
+// must then be valid at both times. Otherwise no site could connect and tell it which one is right.
+func (i *Issuer) unconfirmed() time.Duration {
+	if d := i.Env.ClockDoubt(); d != nil && d.RefutedBy == "" && i.Config.Headquarters() && time.Since(d.Began) >= confirmTime {
+		return max(d.Offset, 0)
+	}
+	return 0
 }
 
 // servesRegistry reports whether clients of the embedded registry rely on the hosts in this site's certificate.
@@ -166,6 +185,7 @@ func (i *Service) RenewNow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	req.Time = timestamppb.New(i.Env.Machine())
 	res, err := i.renew(ctx, req)
 	if err != nil {
 		return err
@@ -182,7 +202,7 @@ func (i *Service) RenewNow(ctx context.Context) error {
 	if chain[0].Equal(old) {
 		return nil
 	}
-	usable := time.Now().Before(old.NotAfter) && bytes.Equal(old.AuthorityKeyId, chain[0].AuthorityKeyId)
+	usable := i.Env.Now().Before(old.NotAfter) && bytes.Equal(old.AuthorityKeyId, chain[0].AuthorityKeyId)
 	if i.servesRegistry() && len(hosts.Of(chain[0])) == 0 && usable {
 		return errors.New("an older agent of headquarters would drop the host names of the registry; upgrade it")
 	}

@@ -5,8 +5,9 @@ import (
 	"crypto/x509"
 	"fmt"
 
-	"github.com/fanout-io/fanout/pkg/identity"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/identity"
 )
 
 // Refuse returns an error if a certificate was revoked.

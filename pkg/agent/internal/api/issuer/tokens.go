@@ -26,8 +26,7 @@ const (
 )
 
 // Stamp adds what Void needs to know to a new token. The caller in ctx creates it.
-func Stamp(ctx context.Context, table *catalogv1.Access, t *catalogv1.JoinToken) {
-	now := time.Now()
+func Stamp(ctx context.Context, table *catalogv1.Access, t *catalogv1.JoinToken, now time.Time) {
 	if r := revocationOf(table, idOf(t)); r.GetAt().AsTime().After(now) { // the clock of an earlier root was ahead
 		now = r.GetAt().AsTime()
 	}

@@ -79,7 +79,7 @@ func NewPeers(
 	wrap func(addr string, c net.Conn) net.Conn,
 ) *Peers {
 	dialer := newDialer(e)
-	dialer.Wrap = wrap
+	dialer.Wrap, dialer.Now = wrap, e.Now
 	return &Peers{identity: id, group: group, counted: counted, Dialer: dialer, conns: map[peerKey]*peer{}}
 }
 

@@ -61,10 +61,9 @@ type session struct {
 }
 
 // current returns who is logged in, with a new token if the old one has ended; nil: the login has ended.
-func (s *session) current(ctx context.Context, p *login.Provider) *login.Person {
+func (s *session) current(ctx context.Context, p *login.Provider, now time.Time) *login.Person {
 	s.mu.Hold()
 	defer s.mu.Unlock()
-	now := time.Now()
 	if s.person == nil || now.Before(s.person.Expiry) {
 		return s.person
 	}
@@ -184,7 +183,7 @@ func (rs *Readers) Reader(r *http.Request) *web.Reader {
 	if !known {
 		return nil
 	}
-	p := s.current(r.Context(), rs.provider)
+	p := s.current(r.Context(), rs.provider, rs.guard.Env.Now())
 	if p == nil {
 		rs.sessions.Remove(id)
 		return nil

@@ -41,7 +41,7 @@ func (r *Reporter) Run(ctx context.Context) {
 		case t == nil:
 			pause = 0
 		case time.Since(last) < pause:
-		case r.tell(ctx, t, members) || r.tell(ctx, t, parents) && len(members) == 0: // its own root overwrites what a parent knows
+		case r.report(ctx, t, members) || r.report(ctx, t, parents) && len(members) == 0: // its own root overwrites what a parent knows
 			last, pause = time.Now(), reportAgain
 		default:
 			last, pause = time.Now(), min(max(2*pause, reportPoll), reportAgain)
@@ -49,8 +49,8 @@ func (r *Reporter) Run(ctx context.Context) {
 	}
 }
 
-// tell reports whether one of some agents has accepted a report.
-func (r *Reporter) tell(ctx context.Context, t *treev1.Trouble, addrs []string) bool {
+// report returns true if one of some agents has accepted the report.
+func (r *Reporter) report(ctx context.Context, t *treev1.Trouble, addrs []string) bool {
 	conns := peers.NewPeers(r.Env, r.Identity, r.Config.Group, nil, nil)
 	defer conns.Close()
 	return slices.ContainsFunc(addrs, func(addr string) bool {

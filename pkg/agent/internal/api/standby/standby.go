@@ -60,7 +60,7 @@ func (s *Server) Start(web, socket net.Listener) (stop func()) {
 	serving.Go(func() { _ = pages.Serve(web) })
 	refuse := func() error {
 		code := codes.Unavailable
-		if s.Problem().GetCause() == causes.LogNeeded("").GetCause() { // it is of no use to try again
+		if causes.Exact(s.Problem()) == causes.CauseLogDamaged { // a retry can't fix it
 			code = codes.FailedPrecondition
 		}
 		return status.Errorf(code, "the agent of %s can't start: %s", s.Config.Site, s.reason())

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/rules/budget"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
@@ -40,6 +41,7 @@ const (
 // Throttle gives the rates that apply now to the two ends of this site's transfers.
 type Throttle struct {
 	Config  *config.Config
+	Env     *env.Env
 	Node    *member.Member
 	Fetcher *transfer.Fetcher
 	Server  *transfer.Server
@@ -79,7 +81,7 @@ func (t *Throttle) Run(ctx context.Context) {
 		}
 	}
 	for {
-		timer := time.NewTimer(t.apply(time.Now()))
+		timer := time.NewTimer(t.apply(t.Env.Now()))
 		if !wait.Sleep(ctx, minSleep) {
 			return
 		}
@@ -141,7 +143,7 @@ func (t *Throttle) share(now time.Time, total int64, roster tree.Roster, g budge
 	sleep, sending := maxSleep, false
 	if total > 0 {
 		twoPieces := 2 * 8 * store.PieceSize * time.Second / time.Duration(max(total/senders, 1))
-		sleep, sending = sendingPoll, now.Sub(t.Server.LastSent()) < sendingLasts+twoPieces
+		sleep, sending = sendingPoll, time.Since(t.Server.LastSent()) < sendingLasts+twoPieces
 	}
 	if t.sending.Swap(sending) != sending {
 		t.Report.Set()

@@ -18,7 +18,7 @@ import (
 
 // Part answers a request with what this site has counted.
 func (s *Site) Part(req *adminv1.LinksRequest) *adminv1.LinksResponse {
-	r := &adminv1.LinksResponse{AsOf: timestamppb.Now()}
+	r := &adminv1.LinksResponse{AsOf: timestamppb.New(s.Env.Now())}
 	if group := cmp.Or(req.GetGroup(), s.Config.Group); grouppath.Within(s.Config.Group, group) {
 		r.Links = append(r.Links, s.Own(req.GetDay() && group == s.Config.Group))
 	}
@@ -30,7 +30,7 @@ func (s *Site) Part(req *adminv1.LinksRequest) *adminv1.LinksResponse {
 func (s *Site) Merge(
 	top string, groups []*treev1.GroupHealth, answers []*adminv1.LinksResponse, absent []*adminv1.Absent,
 ) *adminv1.LinksResponse {
-	now, parts := time.Now(), map[string][]*adminv1.Link{}
+	now, parts := s.Env.Now(), map[string][]*adminv1.Link{}
 	for _, r := range answers {
 		absent = append(absent, r.GetAbsent()...)
 		for _, l := range r.GetLinks() {

@@ -47,7 +47,7 @@ func newState(t *testing.T) *parttest.State {
 
 // newSite returns the part of a new process, whose limits.download is what a pointer has.
 func newSite(t *testing.T, s *parttest.State, download *int64) *Site {
-	meter, err := OpenMeter(s.Store, s.Logger)
+	meter, err := OpenMeter(nil, s.Store, s.Logger)
 	must(t, err)
 	return &Site{
 		Config: s.Config, Node: node{s}, Meter: meter, Logger: s.Logger, Capacity: func() int64 { return 0 },
@@ -123,7 +123,7 @@ func TestMeter_Bounded(t *testing.T) {
 	state := newState(t)
 	must(t, state.Store.PutValue(dayPrefix+"1", []byte("{")))
 	disk := &failingStore{Store: state.Store.Store, err: errors.New("full")}
-	m, err := OpenMeter(disk, state.Logger)
+	m, err := OpenMeter(nil, disk, state.Logger)
 	must(t, err)
 	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	m.add(now.AddDate(10, 0, 0), 1, 0) // the clock was wrong
@@ -138,7 +138,7 @@ func TestMeter_Bounded(t *testing.T) {
 			t.Fatalf("day %d: %v", i, err)
 		}
 	}
-	m, err = OpenMeter(state.Store, state.Logger)
+	m, err = OpenMeter(nil, state.Store, state.Logger)
 	must(t, err)
 	if _, month := m.totals(now.AddDate(0, 0, 89)); len(m.days) != maxDays || month != 31 {
 		t.Errorf("%d days are stored, and March has %d bytes", len(m.days), month)

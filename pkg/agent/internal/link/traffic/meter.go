@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/rules/budget"
 )
 
@@ -49,6 +50,7 @@ type day struct {
 // right when the zone of the budget changes. It is safe for concurrent use.
 type Meter struct {
 	store Values
+	env   *env.Env
 
 	mu      sync.Mutex
 	days    map[int64]*day // by the number of days since 1970
@@ -57,12 +59,12 @@ type Meter struct {
 }
 
 // OpenMeter returns a meter with the counts of a store.
-func OpenMeter(store Values, logger *slog.Logger) (*Meter, error) {
+func OpenMeter(e *env.Env, store Values, logger *slog.Logger) (*Meter, error) {
 	values, err := store.Values(dayPrefix)
 	if err != nil {
 		return nil, err
 	}
-	m := &Meter{store: store, days: map[int64]*day{}, unsaved: map[int64]bool{}}
+	m := &Meter{env: e, store: store, days: map[int64]*day{}, unsaved: map[int64]bool{}}
 	for key, value := range values {
 		n, err := strconv.ParseInt(key, 10, 64)
 		d := new(day)
@@ -121,7 +123,7 @@ func (m *Meter) add(now time.Time, in, out int) {
 func (m *Meter) AddSaved(bytes int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	d, i := m.edit(time.Now())
+	d, i := m.edit(m.env.Now())
 	d.Saved[i] += bytes
 }
 
@@ -238,7 +240,7 @@ func (c *conn) count(in, out int) {
 	if in+out == 0 || c.member.Load() {
 		return
 	}
-	now := time.Now()
+	now := c.meter.env.Now()
 	if c.asked.Load() != now.Unix() {
 		if c.isMember() {
 			c.member.Store(true)

@@ -12,6 +12,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/rules/budget"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -34,6 +35,7 @@ type Node interface {
 // Site describes this site's part of the link.
 type Site struct {
 	Config  *config.Config
+	Env     *env.Env
 	Node    Node
 	Meter   *Meter
 	Backlog *Backlog
@@ -50,7 +52,7 @@ type Site struct {
 func (s *Site) Run(ctx context.Context) {
 	for minutes, alive := 1, true; alive; minutes++ {
 		alive = wait.Sleep(ctx, time.Minute)
-		if now := time.Now(); s.Node.Replayed() {
+		if now := s.Env.Now(); s.Node.Replayed() {
 			s.Meter.noteLimit(now, s.limit().rates().At(now))
 		}
 		if alive && minutes%saveMinutes != 0 {
@@ -122,7 +124,7 @@ func (l limit) link(group string, now time.Time) *adminv1.Link {
 // Own returns this site's part of its group's link. Only the carrier's part names it and has the backlog, or the root's
 // if there is no carrier. day adds the samples of the last day.
 func (s *Site) Own(day bool) *adminv1.Link {
-	now, l, roster := time.Now(), s.limit(), s.Node.Roster()
+	now, l, roster := s.Env.Now(), s.limit(), s.Node.Roster()
 	link := l.link(s.Config.Group, now)
 	if link.Children != nil {
 		_, link.Children.Configured = s.Limits()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -48,7 +47,7 @@ func (x *Auditor) heldFor(snap *catalog.Snapshot, repo string) (out []heldConten
 	}
 	for rec := range snap.Repository(repo) {
 		holds := known[rec.GetTarget().GetDigest()]
-		if holds && catalog.Tombstone(rec) && time.Now().Before(x.Desired.UndoUntil(rec)) {
+		if holds && catalog.Tombstone(rec) && x.Env.Now().Before(x.Desired.UndoUntil(rec)) {
 			out = append(out, heldContent{rec: rec, why: "it is held so that its deletion can be undone"})
 		}
 		if holds && catalog.IsPin(rec) && x.Refs.HasAhead(rec) {

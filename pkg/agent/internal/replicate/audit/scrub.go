@@ -85,10 +85,10 @@ func (s *scrubber) run(ctx context.Context) {
 		if !wait.Sleep(ctx, s.env.Between(0, s.interval/100)) {
 			return
 		}
-		s.state = ScrubState{Ends: time.Now().Add(s.interval)}
+		s.state = ScrubState{Ends: s.env.Now().Add(s.interval)}
 	}
 	for s.pass(ctx) {
-		s.state = ScrubState{Ends: time.Now().Add(s.interval)}
+		s.state = ScrubState{Ends: s.env.Now().Add(s.interval)}
 		s.keep(true)
 	}
 	s.keep(true)
@@ -109,7 +109,7 @@ func (s *scrubber) keep(now bool) {
 func (s *scrubber) pass(ctx context.Context) bool {
 	begin, from := time.Now(), max(fraction(s.state.At), s.state.Done)
 	// An interval that was made shorter since counts at once.
-	left := min(max(time.Until(s.state.Ends), time.Duration(float64(s.interval/scrubCatchUp)*(1-from))), s.interval)
+	left := min(max(s.env.Until(s.state.Ends), time.Duration(float64(s.interval/scrubCatchUp)*(1-from))), s.interval)
 	due := func(p float64) bool {
 		at := begin.Add(time.Duration(float64(left) * (p - from) / (1 - from)))
 		return wait.Sleep(ctx, time.Until(at))

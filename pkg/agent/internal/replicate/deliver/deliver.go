@@ -59,7 +59,7 @@ type Deliverer struct {
 // Deliver makes the registry show a record: first everything under it, then the tag. observed is the digest that the
 // tag shows now. After an interruption at any point it can be called again. Like all steps, it may return a *refs.Wait.
 func (dr *Deliverer) Deliver(ctx context.Context, wanted *catalogv1.Record, observed string) error {
-	m := dr.newMove(wanted, observed, time.Now())
+	m := dr.newMove(wanted, observed, dr.Env.Now())
 	if m.d != nil {
 		m.d.inOrder = dr.Config.Registry.Type != "embedded" // that has no retention rules
 	}

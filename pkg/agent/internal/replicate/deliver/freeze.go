@@ -67,10 +67,10 @@ func (dr *Deliverer) keepFrozen(
 	if err := dr.holdAhead(ctx, ref, record, dr.Desired.Project(record)); err != nil {
 		return err
 	}
-	if !slices.Contains(dr.Desired.Catalog().Freezes(time.Now()), f) {
+	if !slices.Contains(dr.Desired.Catalog().Freezes(dr.Env.Now()), f) {
 		return causes.ErrChanged // it has ended or changed while the content came
 	}
-	return &refs.Wait{For: queue.Thaw, After: max(time.Until(until), time.Second), Revision: record.GetRevision(), Shows: observed,
+	return &refs.Wait{For: queue.Thaw, After: max(dr.Env.Pause(until), time.Second), Revision: record.GetRevision(), Shows: observed,
 		Reason: "frozen " + causes.DescribeFreeze(f, until), Cause: causes.Frozen(f, until)}
 }
 
@@ -90,7 +90,7 @@ func (dr *Deliverer) holdAhead(ctx context.Context, worker catalog.Ref, record, 
 // that its record does not know, since only those can be requested from other sites. It never replaces what
 // somebody pushed here.
 func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (*move, error) {
-	ref, seenAt := catalog.RefOf(record), time.Now()
+	ref, seenAt := catalog.RefOf(record), dr.Env.Now()
 	if dr.Desired.Shadows(ref.Repository) || !dr.Desired.Keeps(ref) {
 		return nil, nil
 	}
@@ -123,7 +123,7 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 // returningWith returns the other records that a rollback names together with a tag that shows the observed digest.
 func (dr *Deliverer) returningWith(ref catalog.Ref, observed string) (rollout string, with []*catalogv1.Record) {
 	snap, seen := dr.Desired.Catalog(), map[catalog.Ref]bool{ref: true}
-	for _, f := range snap.Freezes(time.Now()) {
+	for _, f := range snap.Freezes(dr.Env.Now()) {
 		for _, x := range f.GetExceptions() {
 			if !slices.ContainsFunc(x.GetReturns(), func(r *catalogv1.FrozenReturn) bool {
 				return r.GetRepository() == ref.Repository && r.GetTag() == ref.Tag && r.GetDigest() == observed

@@ -20,7 +20,7 @@ func (d *delivery) checkOrder() error {
 	st, err := dr.Refs.Stored(d.ref)
 	record, _ := dr.Desired.Record(d.ref)
 	rollout, _ := desired.RolloutOf(record, dr.Config.Group, d.observed)
-	justChanged := desired.ChangedBy(record) != "" && time.Since(record.GetPublishedAt().AsTime()) < rollbackArrival
+	justChanged := desired.ChangedBy(record) != "" && d.site.Env.Since(record.GetPublishedAt().AsTime()) < rollbackArrival
 	again := st.Base == digest
 	if err != nil || !again && (rollout != "" || justChanged) {
 		return err

@@ -68,7 +68,7 @@ func (p *passingSource) recall() error {
 	old := map[string][]byte{}
 	for name, b := range all {
 		var s UploadSession
-		if json.Unmarshal(b, &s) != nil || time.Since(s.At) > uploadKept {
+		if json.Unmarshal(b, &s) != nil || p.d.site.Env.Since(s.At) > uploadKept {
 			old[UploadKeys+name] = nil
 		} else if UploadKeys+name == p.key {
 			p.session = s
@@ -127,7 +127,7 @@ func (p *passingSource) Taken(off int64, location string) {
 		p.d.site.Refs.ClearRefused(p.d.ref)
 	}
 	was := p.session
-	p.session = UploadSession{Offset: off, Location: location, At: time.Now().UTC()}
+	p.session = UploadSession{Offset: off, Location: location, At: p.d.site.Env.Now().UTC()}
 	p.known = p.known || location != ""
 	if p.stuck = off > 0 && off <= was.Offset; p.stuck {
 		p.session.Failed = was.Failed

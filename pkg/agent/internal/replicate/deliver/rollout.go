@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -29,7 +28,7 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 		if len(record.GetReleases()) == 0 && desired.ChangedBy(record) == "" {
 			return false, nil
 		}
-		m := dr.newMove(dr.Desired.Project(record), observed, time.Now())
+		m := dr.newMove(dr.Desired.Project(record), observed, dr.Env.Now())
 		if err := dr.classify(ctx, m); err != nil {
 			return false, err
 		}
@@ -69,7 +68,7 @@ func (dr *Deliverer) canMove(record *catalogv1.Record) bool {
 // planMove returns the move that a record still needs, or nil. It leaves out a tag that was changed in this
 // registry: that one is reconciled alone.
 func (dr *Deliverer) planMove(ctx context.Context, record *catalogv1.Record) (*move, error) {
-	ref, wanted, seenAt := catalog.RefOf(record), dr.Desired.Project(record), time.Now()
+	ref, wanted, seenAt := catalog.RefOf(record), dr.Desired.Project(record), dr.Env.Now()
 	if now, _ := dr.Desired.Record(ref); now.GetRevision() != record.GetRevision() {
 		return nil, causes.ErrChanged
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -87,7 +86,7 @@ func (dr *Deliverer) FinishMove(ctx context.Context, wanted *catalogv1.Record) e
 		return err
 	}
 	defer dr.sets.turn.Unlock()
-	ref, since := catalog.RefOf(wanted), time.Now()
+	ref, since := catalog.RefOf(wanted), dr.Env.Now()
 	if st, err := dr.Refs.Stored(ref); err != nil || st.Intent == "" {
 		return err
 	}

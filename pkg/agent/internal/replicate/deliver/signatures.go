@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -155,7 +154,7 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 	if !needed && !dr.holdsAll(ref.Repository, digest) {
 		return nil
 	}
-	seenAt := time.Now()
+	seenAt := d.site.Env.Now()
 	if _, err := dr.Registry.Resolve(ctx, ref.Repository, ref.Tag); errors.Is(err, registry.ErrPullRule) {
 		return nil // it is there
 	} else if !errors.Is(err, registry.ErrNotFound) {

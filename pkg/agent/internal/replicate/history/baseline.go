@@ -174,7 +174,7 @@ func (h *History) EnterBaseline(found, named []string, complete bool) error {
 			return err
 		}
 	}
-	all := BaselineEntry{Losses: losses, At: time.Now()}
+	all := BaselineEntry{Losses: losses, At: h.Env.Now()}
 	if complete {
 		if err := put(reposListedKey, all); err != nil {
 			return err
@@ -250,7 +250,7 @@ func (h *History) ListBaseline(ctx, start context.Context, repo string) error {
 	if b.repositories[repo].Losses != d.Losses {
 		return nil // the registry was lost meanwhile: they are listed again
 	}
-	e := BaselineEntry{Losses: d.Losses, At: time.Now()}
+	e := BaselineEntry{Losses: d.Losses, At: h.Env.Now()}
 	if err := h.Store.WriteValue(BaselinePrefix+repo, e); err != nil {
 		return err
 	}

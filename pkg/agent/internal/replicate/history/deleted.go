@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -26,7 +25,7 @@ func (h *History) NoteDeleted(ev registry.Event) {
 	if ev.Tag == "" {
 		key = ev.Repository + "@" + ev.Digest
 	}
-	h.deleted.Add(key, refs.Push{Digest: ev.Digest, At: time.Now()})
+	h.deleted.Add(key, refs.Push{Digest: ev.Digest, At: h.Env.Now()})
 }
 
 // DeletionReported reports whether the registry has notified this site that the image of a record was deleted.

@@ -9,6 +9,7 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -27,6 +28,7 @@ const maxDeleted = 10_000
 // Deps is what a History needs.
 type Deps struct {
 	Config   *config.Config
+	Env      *env.Env
 	Registry *local.Registry // nil at a witness
 	Store    naming.Store
 	Desired  *desired.View

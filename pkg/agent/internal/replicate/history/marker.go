@@ -155,7 +155,7 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 		what = fmt.Sprintf("the registry shows marker %d, and showed %d: it was restored from a backup", shown, known.Confirmed)
 		next.Removed = min(known.Removed, shown-1)
 	}
-	if err := h.setDistrust(Distrust{At: time.Now(), Losses: h.DistrustNow().Losses + 1}); err != nil {
+	if err := h.setDistrust(Distrust{At: h.Env.Now(), Losses: h.DistrustNow().Losses + 1}); err != nil {
 		return false, err
 	}
 	if err := h.Store.ForgetBlobs(); err != nil {

@@ -58,7 +58,7 @@ func (h *History) lostStep(ctx context.Context, known Counts) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if !has || time.Since(known.Steps.Since) > maxStepsAge {
+	if !has || h.Env.Since(known.Steps.Since) > maxStepsAge {
 		h.Refs.Written.Set()
 	}
 	if has {
@@ -70,10 +70,10 @@ func (h *History) lostStep(ctx context.Context, known Counts) (bool, error) {
 // step puts a step. It returns false if a new marker is needed instead.
 func (h *History) step(ctx context.Context, known Counts) (done bool, err error) {
 	if known.Steps.Last == "" {
-		known.Steps.Since = time.Now()
+		known.Steps.Since = h.Env.Now()
 	}
 	if !h.takesSteps() || known.Confirmed == 0 || known.Confirmed != known.Intended ||
-		time.Since(known.Steps.Since) > maxStepsAge {
+		h.Env.Since(known.Steps.Since) > maxStepsAge {
 		return false, nil
 	}
 	if has, err := h.hasBase(ctx, known.Confirmed); !has {

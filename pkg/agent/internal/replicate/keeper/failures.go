@@ -46,7 +46,7 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 	err = local.WithFreeSpace(r.Env, r.Config.Registry, err)
 	r.Explainer.NoteMissing(ref.Repository, err)
 	cause := r.Explainer.Explain(ref, err)
-	failure.Err, failure.Cause, failure.Next = err, cause, time.Now().Add(wait)
+	failure.Err, failure.Cause, failure.Next = err, cause, r.Env.Now().Add(wait)
 	if causes.IsPullRule(cause) {
 		r.refused(ref, failure)
 		return

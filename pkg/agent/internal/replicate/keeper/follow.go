@@ -168,7 +168,7 @@ const recentRecord = 10 * time.Minute
 // offer queues a record, or defers it.
 func (f *Follower) offer(snap *catalog.Snapshot, record *catalogv1.Record) {
 	switch ref := catalog.RefOf(record); {
-	case refs.Preference(record) != transferv1.Priority_PRIORITY_BACKLOG:
+	case refs.Preference(record, f.Env.Now()) != transferv1.Priority_PRIORITY_BACKLOG:
 		f.QueueRecord(snap, record)
 		f.Refs.Prefer(record.GetRevision())
 	case (f.Queue.Full() || f.Refs.IsDeferred(ref.Repository)) && f.mayWait(record):
@@ -187,7 +187,7 @@ func (f *Follower) mayWait(record *catalogv1.Record) bool {
 			return false
 		}
 	}
-	return time.Since(record.GetPublishedAt().AsTime()).Abs() >= env.Bound(f.Env, recentRecord) && f.Refs.Pending(ref) == nil
+	return f.Env.Since(record.GetPublishedAt().AsTime()).Abs() >= env.Bound(f.Env, recentRecord) && f.Refs.Pending(ref) == nil
 }
 
 // queueDeferred queues deferred records while the queue admits them. It takes whole repositories, since their tags are
@@ -262,7 +262,7 @@ type freezeWatch struct{ reported string }
 
 func (w *freezeWatch) update(f *Follower, snap *catalog.Snapshot) {
 	var list []string
-	for _, freeze := range snap.Freezes(time.Now()) {
+	for _, freeze := range snap.Freezes(f.Env.Now()) {
 		list = append(list, causes.DescribeFrozen(freeze))
 	}
 	now := strings.Join(list, "; ")

@@ -46,7 +46,7 @@ type facts struct {
 func (k *Keeper) recall(ref catalog.Ref, why queue.Cause) (f *facts, err error) {
 	f = &facts{ref: ref, key: queue.KeyOf(ref), why: why}
 	f.record, f.wanted = k.Desired.Record(ref)
-	f.since = time.Now()
+	f.since = k.Env.Now()
 	f.state, err = k.Refs.Stored(ref)
 	return f, err
 }

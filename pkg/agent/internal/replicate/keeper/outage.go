@@ -68,7 +68,7 @@ func (m *Monitor) Run(ctx context.Context) {
 func (m *Monitor) SetRegistryError(err error) {
 	was := m.Checks.Update(func(s *local.RegistryState) {
 		if s.Err == nil {
-			s.Since = time.Now()
+			s.Since = m.Env.Now()
 		}
 		s.Err = err
 	}).Err

@@ -44,7 +44,7 @@ func (k *Keeper) refusalWait(key queue.Key, err error, failures int) time.Durati
 	if push := k.Refs.Unpublished(ref); push != nil {
 		since = push.GetSince()
 	}
-	if time.Since(since.AsTime()) < recentRecord || desired.HoldsContent(record) && k.Refs.Pending(ref).GetState() == refs.Waiting {
+	if k.Env.Since(since.AsTime()) < recentRecord || desired.HoldsContent(record) && k.Refs.Pending(ref).GetState() == refs.Waiting {
 		return wait
 	}
 	round := time.Duration(k.Queue.Waiting(queue.Recovery|queue.Timeout)) * queue.RefusalPause

@@ -41,7 +41,11 @@ func (k *Keeper) conclude(key queue.Key, err error) queue.Result {
 	if stop, ok := transfer.StopOf(err); ok {
 		cause := causes.New(causes.CauseBudget, stop.Reason, stop.Fix)
 		k.Refs.Await(key.Ref(), &refs.Wait{For: queue.Link, Reason: cause.GetSummary(), Cause: cause})
-		return queue.Result{Wait: queue.Link, After: linkTimeout, Reopens: stop.Until, Imported: stop.Imported}
+		r := queue.Result{Wait: queue.Link, After: linkTimeout, Imported: stop.Imported}
+		if !stop.Until.IsZero() { // the queue knows no time of day
+			r.Reopens = time.Now().Add(k.Env.Pause(stop.Until))
+		}
+		return r
 	}
 	event, pause := k.backoff(key, err, failures)
 	r := queue.Result{Wait: event, After: pause, Reopens: time.Now().Add(pause), Failed: true}

@@ -58,7 +58,7 @@ func (k *Keeper) watchEqual(ctx context.Context, f *facts) error {
 // record, and nothing says when it has ended. Each wait is as long as the record is old. Later, the sweeps do it.
 func (k *Keeper) lookAgain(f *facts) {
 	const atLeast, until = time.Second, 5 * time.Minute
-	if age := time.Since(f.wanted.GetPublishedAt().AsTime()).Abs(); age < until {
+	if age := k.Env.Since(f.wanted.GetPublishedAt().AsTime()).Abs(); age < until {
 		k.Queue.Later(f.key, max(age, atLeast))
 	}
 }

@@ -35,7 +35,7 @@ func (p *Publisher) buildTime(ctx context.Context, repo, digest string) (time.Ti
 			return at, err
 		}
 	}
-	return plausibleDate(parsed.Annotations["org.opencontainers.image.created"]), nil
+	return plausibleDate(parsed.Annotations["org.opencontainers.image.created"], p.Env.Now()), nil
 }
 
 // isDatedConfig reports whether a blob is the configuration of an image, and small enough to be read.
@@ -58,14 +58,14 @@ func (p *Publisher) configTime(ctx context.Context, repo, digest string) (time.T
 	if err = errors.Join(err, body.Close()); err != nil || json.Unmarshal(content, &image) != nil {
 		return time.Time{}, err
 	}
-	return plausibleDate(image.Created), nil
+	return plausibleDate(image.Created, p.Env.Now()), nil
 }
 
 // plausibleDate parses the date of an image. It returns zero for one in the future, and for those that reproducible
 // builds write: a day in 1970 or 1980, or the first moment of a year.
-func plausibleDate(text string) time.Time {
+func plausibleDate(text string, now time.Time) time.Time {
 	at, err := time.Parse(time.RFC3339, text)
-	if err != nil || at.Year() <= 1980 || at.After(time.Now().Add(time.Minute)) ||
+	if err != nil || at.Year() <= 1980 || at.After(now.Add(time.Minute)) ||
 		at.Equal(time.Date(at.Year(), time.January, 1, 0, 0, 0, 0, time.UTC)) {
 		return time.Time{}
 	}

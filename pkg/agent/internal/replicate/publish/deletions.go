@@ -46,7 +46,7 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 				"see 'fanoutctl deletions list' and publish.deleteLimit"})
 		return true, nil
 	default:
-		passed := time.Since(d.GetNotedAt().AsTime())
+		passed := p.Env.Since(d.GetNotedAt().AsTime())
 		if left := graceLeft(passed); left > 0 {
 			p.Queue.Later(queue.KeyOf(ref), left)
 			break

@@ -56,7 +56,7 @@ func (p *Publisher) orderedAt(ctx context.Context, ref catalog.Ref, digest strin
 	case old:
 		return own, nil
 	case own.IsZero(), pushed.IsZero() && others.shareDate(built, digest):
-		return others.onTop(ref.Tag, p.History.BaselineAt(ref.Repository)), nil
+		return others.onTop(ref.Tag, p.History.BaselineAt(ref.Repository), p.Env.Now()), nil
 	default:
 		return others.behindEqual(ref.Tag, own), nil
 	}
@@ -124,14 +124,14 @@ func (all releases) byVersion(tag string, from time.Time) time.Time {
 
 // onTop places a new push after all releases, and not before a time at which the registry did not have it. Versions
 // that are found together get the same time.
-func (all releases) onTop(tag string, notBefore time.Time) time.Time {
+func (all releases) onTop(tag string, notBefore, now time.Time) time.Time {
 	at, together := undated, false
 	if notBefore.After(at) {
 		at = notBefore
 	}
 	for rec := range all {
 		if t := catalog.OrderedAt(rec); !t.Before(at) {
-			found := rec.GetPushedAt() == nil && time.Since(rec.GetPublishedAt().AsTime()) < foundTogether
+			found := rec.GetPushedAt() == nil && now.Sub(rec.GetPublishedAt().AsTime()) < foundTogether
 			at, together = t, found || together && t.Equal(at)
 		}
 	}

@@ -65,7 +65,7 @@ func (p *Publisher) Publish(
 func (p *Publisher) Undo(ctx context.Context, rec *catalogv1.Record, actor string) (*catalogv1.Record, error) {
 	return p.ProposePublish(ctx, &catalogv1.Publish{
 		Expect: rec.GetRevision(), Repository: rec.GetRepository(), Tag: rec.GetTag(), Target: rec.GetTarget(),
-		Referrers: rec.GetReferrers(), PushedAt: wording.Timestamp(time.Now()), OrderedAt: rec.GetLifecycle().GetOrderedAt(),
+		Referrers: rec.GetReferrers(), PushedAt: wording.Timestamp(p.Env.Now()), OrderedAt: rec.GetLifecycle().GetOrderedAt(),
 	}, actor)
 }
 

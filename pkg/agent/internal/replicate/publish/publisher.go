@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -45,6 +46,7 @@ type Deliverer interface {
 // Deps is what a Publisher needs.
 type Deps struct {
 	Config    *config.Config
+	Env       *env.Env
 	Registry  *local.Registry // nil at a witness
 	Checks    *local.Checks
 	Content   *source.Local

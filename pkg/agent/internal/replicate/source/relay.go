@@ -36,7 +36,7 @@ func (srv *Server) isReceiving(ref catalog.Ref) bool {
 		return false
 	}
 	s := srv.Local.Checks.State()
-	if s.Err != nil && time.Since(s.Since) > maxOutage {
+	if s.Err != nil && srv.Env.Since(s.Since) > maxOutage {
 		return false
 	}
 	p := srv.Refs.Pending(ref)

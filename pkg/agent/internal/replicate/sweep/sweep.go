@@ -72,7 +72,7 @@ func (s *Sweeper) Run(ctx context.Context) {
 		until, wasQuick := time.Now().Add(wait), s.depth == quick
 		more := len(s.left) > 0 || wasQuick || s.losses > s.stored.Losses
 		s.Checks.Update(func(r *local.RegistryState) {
-			r.SweepErr, r.NextSweep = err, time.Now().Add(wait)
+			r.SweepErr, r.NextSweep = err, s.Env.Now().Add(wait)
 			if !r.Swept() && (err == nil || unread.readyWithout(failures)) {
 				r.SweptSince = time.Now()
 			}
@@ -257,7 +257,7 @@ func (s *Sweeper) Sweep(ctx context.Context, urgent bool) error {
 	}
 	s.end(head, losses)
 	if neverSwept {
-		if err := s.Store.PutValue(history.BaselineKey, []byte(time.Now().UTC().Format(time.RFC3339))); err != nil {
+		if err := s.Store.PutValue(history.BaselineKey, []byte(s.Env.Now().UTC().Format(time.RFC3339))); err != nil {
 			return err
 		}
 	}

@@ -126,7 +126,7 @@ func (d *Dates) BeforePut(ctx context.Context, record *catalogv1.Record) (done f
 }
 
 func (d *Dates) save(repo string, o disorder) error {
-	if o.LastPut = time.Now(); len(o.Undated) == 0 {
+	if o.LastPut = d.Env.Now(); len(o.Undated) == 0 {
 		return d.Registry.Store.PutValue(dateKeys+repo, nil)
 	}
 	return d.Registry.Store.WriteValue(dateKeys+repo, o)
@@ -163,7 +163,7 @@ func (d *Dates) step(ctx context.Context, repo string) (next time.Duration, err 
 	if err := d.Registry.Store.ReadValue(dateKeys+repo, &o); err != nil || len(o.Undated) == 0 {
 		return 0, err
 	}
-	if passed := time.Since(o.LastPut); passed >= 0 && passed < dateStep {
+	if passed := d.Env.Since(o.LastPut); passed >= 0 && passed < dateStep {
 		return dateStep - passed, nil
 	}
 	records, images := d.shown(repo)

@@ -157,7 +157,8 @@ func (r *Request) attempt(ctx context.Context, ref catalog.Ref) (*catalogv1.Reco
 	}
 	var least, until *timestamppb.Timestamp
 	if r.duration > 0 {
-		least, until = timestamppb.New(time.Now().Add(r.duration)), timestamppb.New(time.Now().Add(r.duration+r.duration/marginDivisor))
+		end := r.Env.Latest().Add(r.duration)
+		least, until = timestamppb.New(end), timestamppb.New(end.Add(r.duration/marginDivisor))
 	}
 	switch {
 	case !catalog.IsPin(existing):
@@ -285,7 +286,7 @@ func (p *Pinner) EndPins(ctx context.Context) {
 			}
 		}
 		if seen = snap.Position(); !next.IsZero() {
-			timer.Reset(time.Until(next))
+			timer.Reset(p.Env.Pause(next))
 		}
 	}
 }
@@ -293,7 +294,7 @@ func (p *Pinner) EndPins(ctx context.Context) {
 // endIfDue ends a pin whose time has passed. If the record is still a pin with an end, it returns when to try again.
 func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (again time.Time, ends bool) {
 	until := catalog.PinnedUntil(rec)
-	if until == nil || time.Now().Before(until.AsTime()) {
+	if until == nil || p.Env.Believed().Before(until.AsTime()) {
 		return until.AsTime(), until != nil
 	}
 	if p.Node.IsRoot() {
@@ -305,5 +306,5 @@ func (p *Pinner) endIfDue(ctx context.Context, rec *catalogv1.Record) (again tim
 			p.Logger.Debug("a pin can't be ended now", "ref", catalog.RefOf(rec).String(), "error", err)
 		}
 	}
-	return time.Now().Add(endRetry), true
+	return p.Env.Now().Add(endRetry), true
 }

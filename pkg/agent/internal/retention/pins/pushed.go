@@ -62,7 +62,7 @@ func (p *Pinner) Notice(ev registry.Event) {
 	if ev.Tag != "" {
 		key += taggedMark
 	}
-	if err := p.Store.WriteValue(key, time.Now()); err != nil {
+	if err := p.Store.WriteValue(key, p.Env.Now()); err != nil {
 		p.Logger.Warn("storing a push by digest failed", "repository", ev.Repository, "digest", ev.Digest, "error", err)
 	}
 	p.Pushed.Set()
@@ -97,7 +97,7 @@ func (p *Pinner) searchMissed(ctx context.Context) error {
 	if err := p.Store.ReadValue(searchKey, &s); err != nil {
 		return err
 	}
-	now := time.Now()
+	now := p.Env.Now()
 	if !slices.Equal(s.Patterns, p.Config.Publish.Digests) {
 		return p.Store.WriteValue(searchKey, search{p.Config.Publish.Digests, now}) // older images are no pushes
 	}
@@ -144,7 +144,7 @@ func (p *Pinner) processPushes(ctx context.Context) (waiting bool, err error) {
 	}
 	for repo, pushes := range repos {
 		times := slices.SortedFunc(maps.Values(pushes), time.Time.Compare)
-		if time.Since(times[len(times)-1]) >= quietTime || time.Since(times[0]) >= maxQuietWait {
+		if p.Env.Since(times[len(times)-1]) >= quietTime || p.Env.Since(times[0]) >= maxQuietWait {
 			err = errors.Join(err, p.processRepository(ctx, repo, pushes))
 		}
 	}
@@ -184,13 +184,13 @@ func (p *Pinner) processRepository(ctx context.Context, repo string, pushes map[
 	}
 	var errs []error
 	for push, at := range pushes {
-		if time.Since(at) < quietTime {
+		if p.Env.Since(at) < quietTime {
 			continue
 		}
 		_, listed := untagged[push]
 		if covered[push] == "" && !strings.HasSuffix(push, taggedMark) && (listed || listErr != nil) && p.pinsPushes(repo) {
 			pin := catalog.PinRef(repo, push)
-			if err := r.pinPush(ctx, pin); err != nil && time.Since(at) < gracePeriod {
+			if err := r.pinPush(ctx, pin); err != nil && p.Env.Since(at) < gracePeriod {
 				errs = append(errs, err)
 				continue
 			} else if err != nil {
@@ -219,7 +219,7 @@ func (r *Request) pinPush(ctx context.Context, pin catalog.Ref) error {
 // withdraw ends the automatic pin of a manifest whose index has come late.
 func (p *Pinner) withdraw(ctx context.Context, pin catalog.Ref) error {
 	rec, _ := p.Node.Catalog().Get(pin)
-	if !catalog.IsPin(rec) || rec.GetPublishedBy() != automatic || time.Since(rec.GetPublishedAt().AsTime()) > gracePeriod {
+	if !catalog.IsPin(rec) || rec.GetPublishedBy() != automatic || p.Env.Since(rec.GetPublishedAt().AsTime()) > gracePeriod {
 		return nil
 	}
 	_, err := p.Publisher.Unpublish(ctx, pin, rec, "", automatic)

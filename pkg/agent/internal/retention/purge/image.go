@@ -158,8 +158,8 @@ func (i *image) removeAll(ctx context.Context, present bool) error {
 	if err != nil {
 		return err
 	}
-	if i.note.Removed, i.note.Checked, i.note.AskAt = true, true, time.Now(); present {
-		i.note.AskAt = time.Now().Add(i.blobCheckInterval())
+	if i.note.Removed, i.note.Checked, i.note.AskAt = true, true, i.Env.Now(); present {
+		i.note.AskAt = i.Env.Now().Add(i.blobCheckInterval())
 		i.Events.Normal("Purged", catalog.RefOf(i.rec).String(), i.digest)
 	}
 	i.note.Blobs = needed.without(i.note.Blobs)
@@ -235,7 +235,7 @@ func (i *image) withDeltas(blobs []string) (all []string) {
 // checkCollected returns the state of an image whose manifests are gone.
 func (i *image) checkCollected(ctx context.Context) (string, error) {
 	n := &i.note
-	if i.Registry != nil && len(n.Blobs) > 0 && !time.Now().Before(n.AskAt) {
+	if i.Registry != nil && len(n.Blobs) > 0 && !i.Env.Now().Before(n.AskAt) {
 		// The image that replaces this one usually shares some of its layers.
 		for n.Blobs = i.neededByCatalog(n.Blobs).without(n.Blobs); len(n.Blobs) > 0; n.Blobs = n.Blobs[1:] {
 			_, err := i.Registry.StatBlob(ctx, i.repo, n.Blobs[0])
@@ -246,7 +246,7 @@ func (i *image) checkCollected(ctx context.Context) (string, error) {
 				return "", fmt.Errorf("asking for the layers of %s: %w", i.digest, err)
 			}
 		}
-		n.AskAt = time.Now().Add(i.blobCheckInterval())
+		n.AskAt = i.Env.Now().Add(i.blobCheckInterval())
 		if err := i.Store.WriteValue(i.key(), n); err != nil {
 			return "", err
 		}

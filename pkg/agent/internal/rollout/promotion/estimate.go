@@ -34,8 +34,8 @@ func (pl *Planner) missingBytes(
 // estimate sets how long each site needs for what it lacks: -1 if that is not known. It warns of a site whose content a
 // budget stops now, or slows too much for the deadline of its wave. capacities are those of the sites' links, in bytes
 // per second.
-func estimate(r *catalogv1.Rollout, sites []*adminv1.PreflightSite, capacities []int64, limits *budgets.Limits) {
-	now, links := time.Now(), map[string]status.Link{}
+func estimate(r *catalogv1.Rollout, sites []*adminv1.PreflightSite, capacities []int64, limits *budgets.Limits, now time.Time) {
+	links := map[string]status.Link{}
 	for i, s := range sites { // a group fetches only what none of its members has
 		l, seen := links[s.GetGroup()]
 		if !seen || s.GetBytesMissing() < l.Bytes {

@@ -2,6 +2,7 @@ package promotion
 
 import (
 	"testing"
+	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
@@ -18,7 +19,7 @@ func TestEstimate(t *testing.T) {
 		{Site: "i", Group: "hq/gx/nn", BytesMissing: 1000}, // its province has the content
 		{Site: "e", Group: "hq/hn", BytesMissing: 10}, {Site: "f", Group: "hq/hn/cs", BytesMissing: 10},
 	}
-	estimate(nil, sites, []int64{10, 0, 100, 0, 10, 0, 100, 0, 10}, budgets.NewLimits(catalog.New().Snapshot(), "hq", nil))
+	estimate(nil, sites, []int64{10, 0, 100, 0, 10, 0, 100, 0, 10}, budgets.NewLimits(catalog.New().Snapshot(), "hq", nil), time.Now())
 	for i, want := range []float64{100, 200, 100, 0, 100, 0, 10, -1, -1} {
 		if got := sites[i].GetSeconds(); got != want {
 			t.Errorf("%s: %v, want %v", sites[i].GetSite(), got, want)

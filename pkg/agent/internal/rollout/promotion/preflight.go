@@ -89,8 +89,8 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 		out, needs = append(out, site), append(needs, list)
 	}
 	rates := pl.askAllReady(ctx, out, needs, actor)
-	estimate(r, out, rates, budgets.NewLimits(snap, pl.Config.Group, view.Groups))
-	observer := rollout.NewObserver(pl.Config.Group, time.Now(), snap, rollout.FabricView{Groups: view.Groups}, nil)
+	estimate(r, out, rates, budgets.NewLimits(snap, pl.Config.Group, view.Groups), pl.Env.Now())
+	observer := rollout.NewObserver(pl.Config.Group, pl.Env.Now(), snap, rollout.FabricView{Groups: view.Groups}, nil)
 	for _, site := range out {
 		if detail := watching[site.GetSite()]; detail != "" {
 			site.Checks = append(site.Checks, diagnose.Warn("shadow mode", detail, "when all is as you want it, take the "+

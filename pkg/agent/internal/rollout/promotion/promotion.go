@@ -7,6 +7,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
@@ -26,6 +27,7 @@ import (
 // Planner plans promotions at headquarters' root.
 type Planner struct {
 	Config    *config.Config
+	Env       *env.Env
 	Node      *member.Member
 	Router    *route.Router
 	Registry  *local.Registry // nil at a witness

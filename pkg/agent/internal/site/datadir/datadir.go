@@ -52,7 +52,7 @@ func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error
 const probeSize = 256 << 10
 
 // Fault returns the problem of the machine behind an error with which an agent has ended. It returns nil if there is none,
-// so that it is of no use to wait.
+// so that a retry can't fix the error.
 func Fault(dir string, err error) error {
 	switch {
 	case errors.Is(err, tree.ErrLogNeeded):
@@ -61,7 +61,7 @@ func Fault(dir string, err error) error {
 		return nil
 	case errors.Is(err, syscall.EROFS):
 		if _, missing := os.Stat(filepath.Join(dir, "store")); missing != nil || probe(dir) == nil {
-			return nil // the configuration names a place where the agent may not write
+			return nil // the configuration names a directory in which the agent may not write
 		}
 	}
 	if files.IsDiskFault(err) {

@@ -12,14 +12,14 @@ import (
 // Frozen returns the freeze that keeps a record's tag unchanged at this site now, and until when; nil: none
 // does.
 func (v *View) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
-	now := time.Now()
+	now := v.Env.Now()
 	return catalog.FrozenBy(v.Catalog().Freezes(now), rec, now)
 }
 
 // PastFreezes returns the image to which a frozen tag that shows the observed digest goes back, since a person had frozen groups follow a
 // rollback; "" if the tag is removed. Without back, it stays as it is. All freezes that keep the tag must agree.
 func (v *View) PastFreezes(rec *catalogv1.Record, observed string) (before string, back bool) {
-	now := time.Now()
+	now := v.Env.Now()
 	freezes := slices.DeleteFunc(v.Catalog().Freezes(now), func(f *catalogv1.Freeze) bool {
 		by, _ := catalog.FrozenBy([]*catalogv1.Freeze{f}, rec, now)
 		return by == nil

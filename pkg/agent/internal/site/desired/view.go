@@ -12,6 +12,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/tagfilter"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -26,6 +27,8 @@ type View struct {
 	Platforms registry.PlatformSelector
 	// Few is how many records, tags or holds are checked in one go, such as after a start.
 	Few int
+	// Env has the clock. It may be nil.
+	Env *env.Env
 
 	config     *config.Config
 	shadow     shadow

@@ -106,6 +106,16 @@ func (m *Member) OtherHistory(g *treev1.GroupHealth) bool {
 	return lost || snap.Foreign(at)
 }
 
+// OtherAddresses returns the fabric addresses of the other members.
+func (m *Member) OtherAddresses() (out []string) {
+	for _, other := range m.Catalog().Members() {
+		if other.GetSite() != m.config.Site && other.GetFabricAddress() != "" {
+			out = append(out, other.GetFabricAddress())
+		}
+	}
+	return out
+}
+
 // RemovedReason describes the state of a site that was removed from its group.
 func (m *Member) RemovedReason() string {
 	return fmt.Sprintf("this site was removed from group %s, and only its registry still serves; "+

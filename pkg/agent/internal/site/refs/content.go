@@ -38,7 +38,7 @@ const repairKeys = "amend/"
 func (t *Table) RequestRepair(ref catalog.Ref) error {
 	t.repairMu.Lock()
 	defer t.repairMu.Unlock()
-	if err := t.deps.Store.PutValue(repairKeys+ref.String(), []byte(time.Now().UTC().Format(time.RFC3339))); err != nil {
+	if err := t.deps.Store.PutValue(repairKeys+ref.String(), []byte(t.deps.Env.Now().UTC().Format(time.RFC3339))); err != nil {
 		return err
 	}
 	t.openRepair(ref)

@@ -23,7 +23,7 @@ func (t *Table) update(ids []string, change func(catalog.Ref, Stored) (store.Ref
 // ListOld stores that the tags of a repository are old, unless the catalog or this site knows them. lost is when
 // the registry was last wiped or restored, or zero. What was stored before that time no longer counts.
 func (t *Table) ListOld(repo string, tags map[string]bool, lost time.Time) error {
-	snap, now := t.deps.Desired.Catalog(), time.Now()
+	snap, now := t.deps.Desired.Catalog(), t.deps.Env.Now()
 	stale := func(st Stored) bool { return !lost.IsZero() && !st.At.After(lost) }
 	var present []string
 	for tag := range tags {
@@ -62,7 +62,7 @@ func (t *Table) ListOld(repo string, tags map[string]bool, lost time.Time) error
 		if st.BaseRevision == 0 {
 			return store.RefState{}, stale(st)
 		}
-		return store.RefState{BaseRevision: st.BaseRevision, Epoch: st.Epoch, At: time.Now()}, stale(st)
+		return store.RefState{BaseRevision: st.BaseRevision, Epoch: st.Epoch, At: t.deps.Env.Now()}, stale(st)
 	})
 }
 
@@ -87,7 +87,7 @@ func (t *Table) PushOverOld(ref catalog.Ref, digest string, listed bool) error {
 		return err
 	}
 	return t.update([]string{ref.String()}, func(_ catalog.Ref, st Stored) (store.RefState, bool) {
-		return store.RefState{At: time.Now()}, countsAsOld(st)
+		return store.RefState{At: t.deps.Env.Now()}, countsAsOld(st)
 	})
 }
 

@@ -103,7 +103,7 @@ func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
 		_, wanted := t.deps.Desired.Record(ref)
 		_, oldest := t.deps.Desired.Record(first.ref())
 		o = reconcile.Order{
-			Behind: first != e.position || t.receiving, Urgent: catalog.Urgent(wanted, time.Now()), Pending: time.Since(since),
+			Behind: first != e.position || t.receiving, Urgent: catalog.Urgent(wanted, t.deps.Env.Now()), Pending: t.deps.Env.Since(since),
 			Fresh:       !again && t.isFresh(wanted, since),
 			OldestFresh: t.isFresh(oldest, t.entries[first.ref()].pending.GetSince().AsTime()),
 		}

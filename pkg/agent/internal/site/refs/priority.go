@@ -18,7 +18,7 @@ const recentRollout = 72 * time.Hour
 func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, left int64) {
 	record, _ := t.deps.Desired.Catalog().Get(ref)
 	p := t.Pending(ref)
-	class := Preference(record)
+	class := Preference(record, t.deps.Env.Now())
 	if class == transferv1.Priority_PRIORITY_BACKLOG && p != nil && t.isFresh(record, p.GetSince().AsTime()) {
 		class = transferv1.Priority_PRIORITY_PUSH
 	}
@@ -26,14 +26,14 @@ func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, left int64) {
 }
 
 // Preference returns the priority that a record has at every site.
-func Preference(record *catalogv1.Record) transferv1.Priority {
+func Preference(record *catalogv1.Record, now time.Time) transferv1.Priority {
 	// A rollback that has ended leaves no release.
 	byRollout := desired.ChangedBy(record) != "" ||
 		slices.ContainsFunc(record.GetReleases(), func(r *catalogv1.Release) bool { return r.GetRollout() != "" })
 	switch {
-	case catalog.Urgent(record, time.Now()):
+	case catalog.Urgent(record, now):
 		return transferv1.Priority_PRIORITY_URGENT
-	case byRollout && time.Since(record.GetPublishedAt().AsTime()) < recentRollout:
+	case byRollout && now.Sub(record.GetPublishedAt().AsTime()) < recentRollout:
 		return transferv1.Priority_PRIORITY_ROLLOUT
 	}
 	return transferv1.Priority_PRIORITY_BACKLOG

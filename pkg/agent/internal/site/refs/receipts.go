@@ -58,7 +58,7 @@ func (t *Table) takeReceipt(ref catalog.Ref, digest string) *store.Receipt {
 		return nil
 	}
 	t.spend(ref, func(e *effort) { e.digest, e.bytes = "", nil })
-	out := &store.Receipt{Digest: digest, At: time.Now().UTC(), Saved: e.saved}
+	out := &store.Receipt{Digest: digest, At: t.deps.Env.Now().UTC(), Saved: e.saved}
 	out.Sources = slices.DeleteFunc(BySize(e.bytes), func(site string) bool { return e.bytes[site] == 0 })
 	for _, n := range e.bytes {
 		out.Bytes += n

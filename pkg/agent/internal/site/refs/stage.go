@@ -2,7 +2,6 @@ package refs
 
 import (
 	"slices"
-	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -135,7 +134,7 @@ func (t *Table) stageIn(snap *catalog.Snapshot, record *catalogv1.Record, digest
 	case catalog.Purges(record, digest):
 		return Purged, nil
 	case catalog.Optional(record): // no site has the image, so there is nothing to undo
-	case catalog.Tombstone(record) && record.GetTarget().GetDigest() == digest && time.Now().Before(view.UndoUntil(record)):
+	case catalog.Tombstone(record) && record.GetTarget().GetDigest() == digest && t.deps.Env.Believed().Before(view.UndoUntil(record)):
 		return Undoable, nil
 	}
 	return Unwanted, nil

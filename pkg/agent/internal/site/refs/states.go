@@ -74,7 +74,7 @@ func isLeft(state string) bool { return state == Held || state == Drifted || sta
 func (t *Table) changed(ref catalog.Ref, old *treev1.PendingRef, change func(*treev1.PendingRef)) *treev1.PendingRef {
 	p := &treev1.PendingRef{Site: t.deps.Site, Repository: ref.Repository, Tag: ref.Tag, State: Waiting}
 	if old == nil {
-		p.Since = timestamppb.Now()
+		p.Since = timestamppb.New(t.deps.Env.Now())
 	} else { // proto.Clone is too slow for each message of a transfer
 		p.Revision, p.State, p.Digest, p.Reason = old.Revision, old.State, old.Digest, old.Reason
 		p.Since, p.BytesLeft, p.NextAttempt, p.Attempts = old.Since, old.BytesLeft, old.NextAttempt, old.Attempts

@@ -145,7 +145,7 @@ func (t *Table) Intend(wanted *catalogv1.Record, shows string) error {
 		st.Base, st.Existing = shows, false // now the digest from before the agent is known
 	}
 	st.Intent, st.IntentRevision = wanted.GetTarget().GetDigest(), revisionIn(snap, wanted)
-	st.Epoch, st.At = snap.Position().GetEpoch(), time.Now()
+	st.Epoch, st.At = snap.Position().GetEpoch(), t.deps.Env.Now()
 	return t.put(ref, st.RefState)
 }
 
@@ -219,7 +219,7 @@ func (t *Table) Confirm(ref catalog.Ref, st Stored, at time.Time) error {
 func (t *Table) Backdate(to time.Time) error {
 	var ids []string
 	err := t.Each(func(ref catalog.Ref, st Stored) bool {
-		if st.At.After(time.Now()) {
+		if st.At.After(t.deps.Env.Now()) {
 			ids = append(ids, ref.String())
 		}
 		return true

@@ -51,7 +51,7 @@ type Deps struct {
 	Names   *rename.Map // nil if the registry uses the names of the catalog
 	Queue   *queue.Queue
 	Report  wait.Notifier // set when the site has something new to report
-	Env     *env.Env      // its clock limits the times of pushes
+	Env     *env.Env      // may be nil
 }
 
 // Table has one entry for each ref. It is safe for concurrent use.
@@ -114,7 +114,7 @@ const maxNotes = 10_000
 // Open returns the table of a store, and queues the refs with a repair that an earlier process left open.
 func Open(deps Deps) (*Table, error) {
 	t := &Table{
-		deps: deps, Written: wait.NewNotifier(), OldChanged: wait.NewNotifier(), order: newOrder(), opened: time.Now(),
+		deps: deps, Written: wait.NewNotifier(), OldChanged: wait.NewNotifier(), order: newOrder(), opened: deps.Env.Now(),
 		entries: map[catalog.Ref]*entry{}, pending: newPendingRefs(), pushes: map[catalog.Ref]*entry{},
 		shortages: map[string]Shortage{},
 	}

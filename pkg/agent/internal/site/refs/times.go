@@ -22,7 +22,7 @@ type seenRecord struct {
 func (t *Table) See(wanted *catalogv1.Record) {
 	t.note(t.seen, catalog.RefOf(wanted), func(e *entry) {
 		if e.seen == nil || e.seen.revision < wanted.GetRevision() {
-			e.seen = &seenRecord{revision: wanted.GetRevision(), at: time.Now()}
+			e.seen = &seenRecord{revision: wanted.GetRevision(), at: t.deps.Env.Now()}
 		}
 	})
 }

@@ -56,7 +56,7 @@ func TestPushes(t *testing.T) {
 func TestPushes_ClockSetBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, ahead, pushed := newFixture(t), time.Minute, time.Now()
-		f.deps.Env = &env.Env{Clock: func() time.Time { return time.Now().Add(ahead) }}
+		f.deps.Env = &env.Env{MachineTime: func() time.Time { return time.Now().Add(ahead) }}
 		f.NotePush(v1, Push{Digest: "sha256:a", At: pushed.Add(ahead)})
 		f.NotePush(v2, Push{Digest: "sha256:a", At: pushed.Add(ahead)})
 		ahead = 0

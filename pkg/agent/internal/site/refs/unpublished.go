@@ -59,7 +59,7 @@ func (u *unpublished) with(change func(*treev1.PendingRef)) *unpublished {
 func (t *Table) BeginPublish(ref catalog.Ref, c Change) {
 	now := time.Now()
 	if c.At.IsZero() {
-		c.At = now
+		c.At = t.deps.Env.Now()
 	}
 	t.edit(ref, func(e *entry) {
 		switch u := e.push; {

@@ -49,6 +49,7 @@ const (
 	CauseUnheard      = "not-heard-of"
 	CauseUnsubscribed = "unsubscribed"
 	CauseNotKept      = "newer-tags-kept"
+	CauseLogDamaged   = "raft-log-damaged"
 	CauseExpired      = "expired"
 	causeWitness      = "witness"
 	CauseForeign      = "foreign-epoch"
@@ -62,6 +63,7 @@ const (
 	CauseCloned       = "site-cloned"
 	CauseOtherImage   = "other-image"
 	CauseBudget       = "budget"
+	causeClock        = "clock"
 )
 
 // widerCauses maps an exact cause to the wider one that earlier releases reported for it. Scripts and alerts know the
@@ -76,6 +78,7 @@ var widerCauses = map[string]string{
 	"manifest-refused":             "registry-refuses",
 	"old-format":                   "content-invalid",
 	"policy-faulty":                "refused-by-catalog",
+	"raft-log-damaged":             "raft-log",
 	"registry-certificate-expired": "registry-certificate",
 	"registry-certificate-name":    "registry-certificate",
 	"registry-damaged":             "registry-digest",

@@ -8,7 +8,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/clock"
 	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -314,6 +316,23 @@ func OtherHistory(group string) *treev1.Trouble {
 
 // LogNeeded is the problem of a member whose raft log is damaged, and can't be had again.
 func LogNeeded(site string) *treev1.Trouble {
-	return New("raft-log", "the raft log of "+site+" is damaged, and its group can't do without it",
-		"create the group again, as docs/operations.md describes under 'Damaged files'")
+	return New(CauseLogDamaged, "the raft log of "+site+" is damaged, and its group can't do without it",
+		"follow the section 'Damaged files' of docs/operations.md")
+}
+
+// Clock is the problem of a site that does not believe its clock.
+func Clock(site string, d *clock.Doubt) *treev1.Trouble {
+	by, sign := d.Offset.Abs().Round(time.Minute), "+"
+	if by > 72*time.Hour {
+		by = by.Round(24 * time.Hour)
+	}
+	if d.Offset < 0 {
+		sign = "-"
+	}
+	if d.RefutedBy != "" {
+		return New(causeClock, fmt.Sprintf("the clock of %s is wrong by %s, compared with that of %s", site, sign+wording.Days(by), d.RefutedBy),
+			"synchronise the clock of "+site+" with NTP")
+	}
+	return New(causeClock, fmt.Sprintf("the clock of %s differs by %s from the last time that it knew, and no other agent has confirmed it",
+		site, sign+wording.Days(by)), "check the date at "+site+": correct it if it is wrong, and run fanoutctl clock accept there if it is right")
 }

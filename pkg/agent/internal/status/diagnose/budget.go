@@ -2,7 +2,6 @@ package diagnose
 
 import (
 	"slices"
-	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -16,7 +15,7 @@ import (
 // addBudget names the budget that keeps content from the site: as the cause if it stops the content and nothing else is
 // wrong, and otherwise in a note.
 func (w *Why) addBudget(resp *adminv1.WhyResponse, raw *catalogv1.Record, reports []*treev1.GroupHealth) {
-	hops, now := resp.GetHops(), time.Now()
+	hops, now := resp.GetHops(), w.Env.Now()
 	last := hops[len(hops)-1]
 	lacks := func(group string) bool {
 		return !slices.ContainsFunc(hops, func(h *adminv1.WhyHop) bool {

@@ -139,11 +139,11 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks = append(checks, d.checkClones()...)
 	checks = append(checks, d.checkPorts(ctx)...)
 	checks = append(checks, d.checkClocks(ctx)...)
-	checks = append(checks, d.checkCertificates(time.Now())...)
+	checks = append(checks, d.checkCertificates(d.Env.Now())...)
 	checks = append(checks, d.checkAuthority(ctx)...)
 	checks = append(checks, d.checkAccess(), d.checkDisk())
 	checks = append(checks, d.checkLogin(ctx)...)
-	checks = append(checks, d.checkTrust(time.Now())...)
+	checks = append(checks, d.checkTrust(d.Env.Now())...)
 	checks = append(checks, d.checkParents(ctx)...)
 	if who := serving.Clients(d.Config); who != "" {
 		checks = append(checks, ok("registry clients", who))
@@ -159,7 +159,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 		}
 	}
 	if d.Config.Headquarters() {
-		checks = append(append(checks, d.checkBackup(time.Now()), d.checkAllowed()), d.checkUnused()...)
+		checks = append(append(checks, d.checkBackup(d.Env.Now()), d.checkAllowed()), d.checkUnused()...)
 	}
 	checks = append(checks, d.checkPullsBelow()...)
 	return d.withFaults(append(checks, d.CheckWebhooksBelow()...))

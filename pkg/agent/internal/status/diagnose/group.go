@@ -11,6 +11,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/clock"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
@@ -200,22 +201,43 @@ func (d *Doctor) FixUnreachable(site string) string {
 	return fix + "Only if it never comes back: run fanoutctl member remove " + site
 }
 
-// checkClocks compares this site's clock with those of the other members.
+// checkClocks reports a clock that is not believed. Otherwise it compares it with those of the other members.
 func (d *Doctor) checkClocks(ctx context.Context) []Check {
+	if doubt := d.Env.ClockDoubt(); doubt != nil {
+		t := causes.Clock(d.Config.Site, doubt)
+		return []Check{Fail("clock", t.GetSummary()+"; nothing expires here meanwhile", t.GetMend())}
+	}
 	var sites []string
 	for _, m := range d.Node.Catalog().Members() {
 		if m.GetSite() != d.Config.Site {
 			sites = append(sites, m.GetSite())
 		}
 	}
-	return inParallel(len(sites), func(i int) Check {
+	return append(d.checkParentClock(ctx), inParallel(len(sites), func(i int) Check {
 		name := "clock of " + sites[i]
 		least, most, err := d.clockDifference(ctx, sites[i])
 		if err != nil {
 			return d.MemberUnreachable(name, sites[i], err)
 		}
 		return judgeClock(name, least, most)
-	})
+	})...)
+}
+
+// checkParentClock reports if this site and its parent believe different times. Then one was wrong from the start.
+func (d *Doctor) checkParentClock(ctx context.Context) []Check {
+	parents := d.Node.Roster().Parents
+	if len(parents) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
+	defer cancel()
+	v, err := d.Router.Member(ctx, parents[0].Addr).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
+	ahead := d.Env.Since(v.GetNow().AsTime())
+	if err != nil || v.GetNow() == nil || v.GetMachineTime() != nil || ahead.Abs() <= clock.Tolerance {
+		return nil
+	}
+	return []Check{Fail("clock", fmt.Sprintf("it differs by %s from that of %s", ahead.Round(time.Minute), v.GetSite()),
+		"synchronise the clocks of both machines with NTP")}
 }
 
 // judgeClock checks a clock that differs from the one here by least to most.
@@ -234,12 +256,12 @@ func judgeClock(name string, least, most time.Duration) Check {
 func (d *Doctor) clockDifference(ctx context.Context, site string) (least, most time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
-	begin := time.Now()
+	begin := d.Env.Now()
 	v, err := d.Router.Site(ctx, site).Version(peers.Forward(ctx), &adminv1.VersionRequest{})
 	if err != nil {
 		return 0, 0, err
 	}
-	end, there := time.Now(), v.GetNow().AsTime()
+	end, there := d.Env.Now(), v.GetNow().AsTime()
 	if v.GetNow() == nil {
 		return 0, 0, errors.New("its agent has a version that does not report its time")
 	}

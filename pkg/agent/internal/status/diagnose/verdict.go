@@ -145,7 +145,7 @@ func (w *Why) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
 			text += fmt.Sprintf(": wave %q is %s", open.GetName(), open.GetPhase())
 		}
 		if open.GetPhase() == catalog.WaveAwaitingWindow {
-			text += describeWindow(r)
+			text += describeWindow(r, w.Env.Now())
 		}
 		if why := strings.TrimSpace(open.GetReason()); why != "" {
 			text += ", " + why
@@ -155,14 +155,14 @@ func (w *Why) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
 }
 
 // describeWindow describes the window for which a rollout waits.
-func describeWindow(r *catalogv1.Rollout) string {
+func describeWindow(r *catalogv1.Rollout, now time.Time) string {
 	window := r.GetPlan().GetWaves()[r.GetWave()].GetWindow()
 	text := ": the window " + strings.Join(window.GetAllow(), ", ") + " is closed"
 	zone, err := time.LoadLocation(r.GetPlan().GetTimezone())
 	if err != nil {
 		return text
 	}
-	if next := plan.Next(window, zone, time.Now()); !next.IsZero() {
+	if next := plan.Next(window, zone, now); !next.IsZero() {
 		text += " until " + next.Format(time.RFC3339)
 	}
 	return text

@@ -15,6 +15,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/wording"
@@ -38,6 +39,7 @@ import (
 // group that is asked to the site, and the site itself at the end. Judge makes a sentence of them.
 type Why struct {
 	Config    *config.Config
+	Env       *env.Env
 	Node      *member.Member
 	Overview  *overview.Overview
 	Registry  *local.Registry // nil at a witness
@@ -92,7 +94,7 @@ func (w *Why) LocalHop(ctx context.Context, ref catalog.Ref) *adminv1.WhyHop {
 	h := &adminv1.WhyHop{
 		Group: w.Config.Group, Root: roster.Root, Carrier: roster.Carrier, Site: w.Config.Site, Registry: w.Explainer.Address,
 		Revision: snap.Position().GetRevision(), Epoch: snap.Position().GetEpoch(), Live: true,
-		LastContact: timestamppb.Now(),
+		LastContact: timestamppb.New(w.Env.Now()),
 	}
 	if roster.Root != "" { // without a root, the group is attached to no parent, whatever the last one reported
 		h.Parent = roster.Parent
@@ -264,7 +266,7 @@ func (w *Why) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
 	h.State, h.Digest, h.Reason = own.State, own.Digest, own.Reason
 	h.Since, h.Trouble, h.Blob = own.Since, own.Trouble, own.Blob
 	h.BytesLeft, h.Attempts, h.NextAttempt, h.Ahead = own.BytesLeft, own.Attempts, own.NextAttempt, own.Ahead
-	h.Live, h.Away, h.ReportExpected, h.LastContact = true, "", false, timestamppb.Now()
+	h.Live, h.Away, h.ReportExpected, h.LastContact = true, "", false, timestamppb.New(w.Env.Now())
 }
 
 // ReportedHop returns what a group has reported: about a site, or about the member from which the groups below it can

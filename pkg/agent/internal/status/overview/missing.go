@@ -1,8 +1,6 @@
 package overview
 
 import (
-	"time"
-
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
@@ -31,7 +29,7 @@ func (o *Overview) WhyMissing(names *naming.Names, name, tag string) string {
 	}
 	report := o.Refs.Covered()
 	report.Site, report.Group, report.State = o.Config.Site, o.Config.Group, string(states.Synced)
-	v := o.Fabric(tree.HealthView{AsOf: time.Now()}).With(status.Report{Site: report, Pending: o.Refs.ToDo(ref)}, ref, record)
+	v := o.Fabric(tree.HealthView{AsOf: o.Env.Now()}).With(status.Report{Site: report, Pending: o.Refs.ToDo(ref)}, ref, record)
 	switch {
 	case v.Cause == status.NotSelected, record == nil && !o.Desired.SelectedAt(o.Config.Group, ref):
 		return site + " is not subscribed to this tag"

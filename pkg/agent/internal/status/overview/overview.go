@@ -10,6 +10,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
@@ -29,6 +30,7 @@ import (
 // Deps is what an Overview needs.
 type Deps struct {
 	Config    *config.Config
+	Env       *env.Env
 	Identity  *identity.Source // nil without TLS
 	Node      *member.Member
 	Router    *route.Router

@@ -19,7 +19,7 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 	if h == nil {
 		return nil
 	}
-	out := &adminv1.PendingResponse{Site: site, Group: h.GetGroup(), AsOf: timestamppb.Now(),
+	out := &adminv1.PendingResponse{Site: site, Group: h.GetGroup(), AsOf: timestamppb.New(o.Env.Now()),
 		RefsTotal: max(h.GetPendingTotal(), uint64(len(refs)))}
 	for _, ref := range refs {
 		at, pending := &adminv1.SiteRef{Site: site, Group: h.GetGroup()}, view.Pending(site, ref)

@@ -54,7 +54,7 @@ func UnreachableSite(h *treev1.SiteHealth) *treev1.Trouble {
 
 // Away is the problem of a site that does not answer. The others may refuse it, though its agent runs.
 func (o *Overview) Away(h *treev1.SiteHealth) *treev1.Trouble {
-	if t := refused(h, o.Node.Catalog().Access(), time.Now()); t != nil {
+	if t := refused(h, o.Node.Catalog().Access(), o.Env.Now()); t != nil {
 		return t
 	}
 	return UnreachableSite(h)
@@ -66,7 +66,7 @@ func (o *Overview) Refused(site string) *treev1.Trouble {
 	if h == nil { // only the root knows more
 		h = &treev1.SiteHealth{Site: site, Group: o.Config.Group}
 	}
-	return refused(h, o.Node.Catalog().Access(), time.Now())
+	return refused(h, o.Node.Catalog().Access(), o.Env.Now())
 }
 
 // revocationTakes is how long a site may still have contact after its certificate was revoked. A later contact was with

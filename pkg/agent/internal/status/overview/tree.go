@@ -22,7 +22,7 @@ import (
 
 // Tree returns what this root knows of a group and the groups below it, or of all groups if no group is given.
 func (o *Overview) Tree(top string) *adminv1.TreeResponse {
-	t := &adminv1.TreeResponse{AsOf: timestamppb.Now(), CutOff: o.CutOff(), NoRoot: o.Router.WhyNoRoot(),
+	t := &adminv1.TreeResponse{AsOf: timestamppb.New(o.Env.Now()), CutOff: o.CutOff(), NoRoot: o.Router.WhyNoRoot(),
 		AccessOpenSince: wording.Timestamp(o.Node.AccessOpenSince(o.Identity))}
 	view := o.Node.Health()
 	head := o.Node.Roster().Head
@@ -102,10 +102,10 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 			out.State, out.Reason = m.GetState(), m.GetReason()
 		}
 	}
-	if x := g.GetRateOverride(); x.GetUntil().AsTime().After(time.Now()) {
+	if x := g.GetRateOverride(); x.GetUntil().AsTime().After(o.Env.Now()) {
 		out.Reason = strings.TrimSuffix(budgets.DescribeOverride(x)+"; "+out.GetReason(), "; ")
 	}
-	if f := g.GetFreeze(); f.GetUntil().AsTime().After(time.Now()) {
+	if f := g.GetFreeze(); f.GetUntil().AsTime().After(o.Env.Now()) {
 		out.Freeze = f
 		text := causes.DescribeFrozen(f)
 		if out.GetReason() != "" {
@@ -163,7 +163,7 @@ func (o *Overview) Lag(h *treev1.SiteHealth) time.Duration {
 	}
 	for _, p := range o.Node.PendingAt(h.GetSite()) {
 		if !states.Of(p).Left() && p.GetSince().IsValid() {
-			longest = max(longest, time.Since(p.GetSince().AsTime()))
+			longest = max(longest, o.Env.Since(p.GetSince().AsTime()))
 		}
 	}
 	return longest
@@ -187,7 +187,7 @@ func (o *Overview) recordLag(group string, revision uint64) time.Duration {
 	for rec := range snap.Since(revision) { // in the order of revisions
 		read++
 		if at := rec.GetPublishedAt(); at.IsValid() && (read > maxLagRecords || catalog.MatchScope(demand, rec.GetRepository())) {
-			return max(0, time.Since(at.AsTime()))
+			return max(0, o.Env.Since(at.AsTime()))
 		}
 	}
 	return 0

@@ -22,7 +22,7 @@ import (
 
 // Where returns the state of a ref at every site that this root knows.
 func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereResponse {
-	w := &adminv1.WhereResponse{Ref: ref.String(), Revision: rec.GetRevision(), AsOf: timestamppb.Now(),
+	w := &adminv1.WhereResponse{Ref: ref.String(), Revision: rec.GetRevision(), AsOf: timestamppb.New(o.Env.Now()),
 		CutOff: o.CutOff(), NoRoot: o.Router.WhyNoRoot()}
 	w.Digest = catalog.TagDigest(o.Desired.Project(rec))
 	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != "" {
@@ -137,7 +137,7 @@ func (o *Overview) siteRef(
 ) *adminv1.SiteRef {
 	v := o.Fabric(view).At(h, ref, raw)
 	s := v.SiteRef()
-	s.Offline = status.Offline(h, time.Now())
+	s.Offline = status.Offline(h, o.Env.Now())
 	switch {
 	case v.Pending.GetReferrers():
 		s.Reason = DescribePush(v.Pending)

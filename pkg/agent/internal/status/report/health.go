@@ -102,7 +102,7 @@ func (r *Health) Started() bool { return r.started.Load() }
 func (r *Health) Run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	state, since := "", timestamppb.Now()
+	state, since := "", timestamppb.New(r.Env.Now())
 	r.held, r.ledger = details{watched: r.inRollout}, tree.NewLedger(r.Config.Group)
 	for {
 		began := time.Now()
@@ -128,7 +128,7 @@ func (r *Health) Run(ctx context.Context) {
 			health.State, health.Reason = string(states.Syncing), "the registry is being compared with the catalog"
 		}
 		if health.GetState() != state {
-			state, since = health.GetState(), timestamppb.Now()
+			state, since = health.GetState(), timestamppb.New(r.Env.Now())
 		}
 		health.StateSince = since
 		r.addResources(health)
@@ -305,7 +305,7 @@ func (r *Health) setPendingProblem(h *treev1.SiteHealth, pending *Tally, sweepEr
 		return p.GetTrouble() != nil && p.GetState() != view.PurgeKept // a site must keep what a published tag needs
 	})
 	h.State = string(states.Degraded)
-	switch {
+	switch doubt := r.Env.ClockDoubt(); {
 	case purge >= 0:
 		h.Trouble = h.GetPurges().GetOpen()[purge].GetTrouble()
 		h.Reason = "a purged image is still here: " + h.GetTrouble().GetSummary()
@@ -325,6 +325,9 @@ func (r *Health) setPendingProblem(h *treev1.SiteHealth, pending *Tally, sweepEr
 			r.Publisher.HeldDeletions())
 	case r.lostPushes() > 0:
 		h.State, h.Reason = string(states.Conflict), describeLost(r.lostPushes())
+	case doubt != nil:
+		h.Trouble = causes.Clock(r.Config.Site, doubt)
+		h.Reason = h.GetTrouble().GetSummary()
 	default:
 		return false
 	}

@@ -41,7 +41,7 @@ func New(t testing.TB, cfg *config.Config) *State {
 		}
 	}
 	s := &State{
-		Config: cfg, Catalog: catalog.New(), Queue: queue.NewQueue(), Events: telemetry.NewEvents(cfg.Site, wording.Error),
+		Config: cfg, Catalog: catalog.New(), Queue: queue.NewQueue(), Events: telemetry.NewEvents(nil, cfg.Site, wording.Error),
 		Report: wait.NewNotifier(), Logger: slog.New(slog.DiscardHandler),
 	}
 	t.Cleanup(s.Queue.Stop)

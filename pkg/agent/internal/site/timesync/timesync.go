@@ -1,0 +1,119 @@
+// Package timesync stores the time for the next start, and asks other agents for theirs while the clock is in doubt. It
+// chooses the voters, and package clock counts their votes. A clock that is believed costs no bytes.
+package timesync
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/clock"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+const (
+	// saveEvery is well below clock.Tolerance, so that a quick restart after a crash leaves no doubt.
+	saveEvery = time.Minute
+	// The pause between two rounds of questions doubles up to these bounds: while nobody answers, and otherwise.
+	unansweredPause, answeredPause = 10 * time.Second, 10 * time.Minute
+	askTimeout                     = 20 * time.Second
+	// askedBelow is how many groups below are asked.
+	askedBelow = 5
+)
+
+// Checker looks after the clock of one agent.
+type Checker struct {
+	Config *config.Config
+	Clock  *clock.Clock
+	Node   *member.Member
+	Router *route.Router
+	// Changed is called when a doubt has begun, changed or ended.
+	Changed func()
+	Logger  *slog.Logger
+}
+
+// Run runs until ctx ends.
+func (c *Checker) Run(ctx context.Context) {
+	defer c.save()
+	var known *clock.Doubt
+	var saved, asked time.Time
+	for pause := time.Duration(0); ; {
+		if c.Clock.Doubt() != nil && time.Since(asked) >= pause {
+			readings, most := c.ask(ctx), unansweredPause
+			if c.Clock.Compare(readings...); len(readings) > 0 {
+				most = answeredPause
+			}
+			asked, pause = time.Now(), min(2*pause+time.Second, most)
+		}
+		if doubt := c.Clock.Doubt(); doubt != known {
+			known, pause, saved = doubt, 0, time.Time{}
+			c.log(doubt)
+			c.Changed()
+		}
+		if time.Since(saved) >= saveEvery {
+			saved = time.Now()
+			c.save()
+		}
+		if !wait.Sleep(ctx, time.Second) {
+			return
+		}
+	}
+}
+
+func (c *Checker) save() {
+	if err := c.Clock.Save(); err != nil { // other parts report a disk that fails
+		c.Logger.Debug("the time was not stored", "error", err)
+	}
+}
+
+func (c *Checker) log(doubt *clock.Doubt) {
+	if doubt == nil {
+		c.Logger.Info("the clock of this machine is believed again")
+		return
+	}
+	t := causes.Clock(c.Config.Site, doubt)
+	c.Logger.Warn("the clock of this machine is not believed, so nothing expires here", "reason", t.GetSummary(), "to_do", t.GetMend())
+}
+
+// ask returns the readings of the parents, of the other members, and of some groups below.
+func (c *Checker) ask(ctx context.Context) []clock.Reading {
+	var agents []adminv1.AdminServiceClient
+	for _, addr := range slices.Concat(c.Config.Fabric.Parents, c.Config.Fabric.FallbackParents, c.Node.OtherAddresses()) {
+		agents = append(agents, c.Router.Member(ctx, addr))
+	}
+	firstBelow, alone := len(agents), c.Node.Replayed()
+	for g := range c.Node.Catalog().Groups() {
+		alone = alone && g.GetPath() == c.Config.Group
+		if t, ok := c.Node.Toward(g.GetPath()); ok && t.Group == g.GetPath() && len(agents) < firstBelow+askedBelow {
+			agents = append(agents, c.Router.Child(t.Group))
+		}
+	}
+	ctx, cancel := context.WithTimeout(peers.Forward(ctx), askTimeout)
+	defer cancel()
+	readings := make([]clock.Reading, len(agents))
+	var asking sync.WaitGroup
+	for i, agent := range agents {
+		asking.Go(func() {
+			if v, err := agent.Version(ctx, &adminv1.VersionRequest{}); err == nil && v.GetNow().IsValid() {
+				readings[i] = clock.Reading{Site: v.GetSite(), Time: cmp.Or(v.GetMachineTime(), v.GetNow()).AsTime(),
+					Doubted: v.GetMachineTime() != nil, Below: i >= firstBelow}
+			}
+		})
+	}
+	asking.Wait()
+	// Machines at one place, or in one province, are often wrong together. So two doubted clocks count only at the top:
+	// those of the groups below, or of the members if there is no such group.
+	return slices.DeleteFunc(readings, func(r clock.Reading) bool {
+		return r.Site == "" || r.Doubted && !(c.Config.Headquarters() && (r.Below || alone))
+	})
+}

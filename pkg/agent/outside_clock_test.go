@@ -1,0 +1,236 @@
+package agent
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+const oneDay = 24 * time.Hour
+
+// renewingTree is a tree of supervised sites whose certificates last an hour, and renew.
+type renewingTree struct {
+	t     *testing.T
+	dir   string
+	sites map[string]*site
+}
+
+// startRenewing starts sites that are named as GROUP/SITE.
+func startRenewing(t *testing.T, paths ...string) *renewingTree {
+	f := &renewingTree{t: t, dir: t.TempDir()}
+	must(t, identity.InitCA(f.dir+"/ca", "example.com"))
+	var specs []spec
+	for _, path := range paths {
+		id := identity.ID{Group: filepath.Dir(path), Site: filepath.Base(path)}
+		files := f.issue(id, time.Hour)
+		extra := fmt.Sprintf("tls: {cert: %s, key: %s, ca: %s, trustDomain: example.com, renew: true}\n", files.Cert, files.Key, files.CA)
+		if id.Group == "hq" {
+			extra += fmt.Sprintf("authority: {dir: %s/ca, lifetime: 1h}\n", f.dir)
+		}
+		specs = append(specs, spec{name: id.Site, group: id.Group, supervised: true, extra: extra})
+	}
+	f.sites = start(t, specs...)
+	return f
+}
+
+func (f *renewingTree) issue(id identity.ID, life time.Duration) identity.Files {
+	out := filepath.Join(f.dir, id.Site+id.User)
+	must(f.t, identity.Issue(f.dir+"/ca", id, identity.IssueOptions{OutDir: out, TTL: life}))
+	return identity.Files{Cert: out + "/tls.crt", Key: out + "/tls.key", CA: out + "/ca.crt"}
+}
+
+// delivers pushes an image at headquarters, and waits until all sites have it.
+func (f *renewingTree) delivers(ref string) {
+	f.t.Helper()
+	digest := f.sites["hq-a"].push(ref, image(1<<10, 1))
+	for _, s := range f.sites {
+		s.shows(ref, digest)
+	}
+}
+
+func (s *site) bootsWithClock(wrong time.Duration) {
+	s.stop()
+	s.host.SetClock(wrong)
+	s.start()
+}
+
+// pinFor pins a new image, and returns its digest.
+func (s *site) pinFor(d time.Duration) string {
+	digest := s.pushByDigest("ops/operand", image(100, 1))
+	s.pinIDs(d, map[string]string{"hq.example/ops/operand@" + digest: "pinned"})
+	return digest
+}
+
+func TestClock_WrongAtAnyTier(t *testing.T) {
+	for _, at := range []string{"hq-a", "gd", "sz"} {
+		for _, wrong := range []time.Duration{400 * oneDay, -20 * 365 * oneDay} {
+			subtestInWorld(t, fmt.Sprint(at, wrong), func(t *testing.T) {
+				f := startRenewing(t, "hq/hq-a", "hq/gd/gd", "hq/gd/sz/sz")
+				hq, s := f.sites["hq-a"], f.sites[at]
+				hq.stage()
+				first := hq.push("prod/web:live", image(100, 1))
+				hq.promote("prod/web:live", "", "{name: all, groups: ['**']}").in("succeeded", 1)
+				second := hq.push("prod/web:live", image(100, 1))
+				hq.where("prod/web:live", "sz", inState("held"))
+				release := hq.promote("prod/web:live", "", "{name: all, groups: ['**']}")
+				release.in("succeeded", 1)
+				f.sites["sz"].shows("prod/web:live", second)
+				pin := hq.pinFor(2 * time.Minute)
+
+				s.bootsWithClock(wrong)
+				hq.treeSays(at, "degraded", "the clock of "+at+" is wrong by")
+				s.doctorSays("clock", "fail", "NTP")
+				f.delivers("app/web:1")
+				if time.Sleep(3 * time.Minute); at == "hq-a" {
+					hq.hasPins(pin)
+				}
+
+				s.host.SetClock(0)
+				hq.treeSays(at, "synced")
+				release.steer("rollback")
+				f.sites["sz"].shows("prod/web:live", first)
+				f.sites["sz"].loses(pinTag("ops/operand", pin))
+			})
+		}
+	}
+}
+
+// A tree renews its certificates while the clock of headquarters is wrong, and an expired one stays so.
+func TestClock_CertificatesGoByTheBelievedTime(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		f := startRenewing(t, "hq/hq-a", "hq/gd/gd")
+		hq := f.sites["hq-a"]
+		user, err := identity.Load(f.issue(identity.ID{User: "ann"}, 10*time.Minute), nil)
+		must(t, err)
+		call := func() error {
+			conf := &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{user.Certificate()}}
+			_, err := adminv1.NewAdminServiceClient(dialGRPC(t, hq.addr(7401), conf)).Members(t.Context(), &adminv1.MembersRequest{})
+			return err
+		}
+		hq.host.SetClock(400 * oneDay)
+		must(t, call())
+		time.Sleep(12 * time.Minute)
+		hq.bootsWithClock(-11 * time.Minute)
+		if hq.ready(); call() == nil {
+			t.Error("a clock that is behind makes an expired certificate valid")
+		}
+		_, err = hq.admin.Revoke(t.Context(), &adminv1.RevokeRequest{User: "ann"})
+		must(t, says(fmt.Sprint(err), "repeat this command"))
+		time.Sleep(time.Hour)
+		f.delivers("app/web:1")
+	})
+}
+
+func TestClock_OffForAYear(t *testing.T) {
+	for _, paths := range []string{"hq/hq-a hq/gd/gd hq/gd/sz/sz", "hq/hq-a hq/hq-b hq/hq-c hq/gd/gd", "hq/hq-a hq/hq-b"} {
+		subtestInWorld(t, fmt.Sprint(len(strings.Fields(paths)), " sites"), func(t *testing.T) {
+			f := startRenewing(t, strings.Fields(paths)...)
+			f.delivers("app/web:1")
+			for _, s := range f.sites {
+				s.stop()
+			}
+			time.Sleep(365 * oneDay)
+			for _, s := range f.sites {
+				s.start()
+			}
+			within(t, 10*time.Minute, "all believe their clocks", func() (err error) {
+				for _, s := range f.sites {
+					err = errors.Join(err, says(s.log.String(), "is believed again"))
+				}
+				return err
+			})
+			for name := range f.sites {
+				f.sites["hq-a"].treeSays(name, "synced")
+			}
+			f.delivers("app/web:2")
+		})
+	}
+}
+
+// A province that kept running believes its clock, and so refuses the certificate that headquarters thinks valid.
+func TestClock_OnlyHeadquartersWasOff(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		f := startRenewing(t, "hq/hq-a", "hq/gd/gd")
+		hq := f.sites["hq-a"]
+		f.delivers("app/web:1")
+		hq.stop()
+		time.Sleep(90 * time.Minute)
+		hq.start()
+		within(t, 5*time.Minute, "it believes its clock", func() error { return says(hq.log.String(), "is believed again") })
+		f.delivers("app/web:2")
+	})
+}
+
+// A new site has stored no time. Its certificate and its parent tell it that its clock is wrong.
+func TestClock_WrongAtTheFirstStart(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		f := startRenewing(t, "hq/hq-a", "hq/gd/gd")
+		gd := f.sites["gd"]
+		gd.stop()
+		must(t, os.RemoveAll(gd.dir+"/data"))
+		gd.bootsWithClock(8 * time.Hour)
+		f.sites["hq-a"].treeSays("gd", "degraded", "is wrong by +8h")
+		f.delivers("app/web:1")
+	})
+}
+
+func TestClock_LoneHeadquartersAsks(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq := start(t, spec{name: "hq-a", group: "hq", supervised: true})["hq-a"]
+		pin := hq.pinFor(time.Hour)
+		hq.stop()
+		time.Sleep(30 * oneDay)
+		hq.start()
+		hq.treeSays("hq-a", "degraded", "differs by +30 days", "no other agent has confirmed it")
+		hq.doctorSays("clock", "fail", "fanoutctl clock accept")
+		hq.promote("app/web:1@"+hq.push("app/web:1", image(100, 1)), "live", "{name: all, groups: [hq]}").in("succeeded", 1)
+		later := hq.pinFor(time.Hour)
+		hq.hasPins(pin, later)
+
+		if r, err := hq.admin.AcceptClock(t.Context(), &adminv1.AcceptClockRequest{}); err != nil || !r.GetChanged() {
+			t.Fatal(r, err)
+		}
+		hq.treeSays("hq-a", "synced")
+		hq.loses(pinTag("ops/operand", pin))
+		hq.hasPins(later)
+	})
+}
+
+// An agent without a Supervisor believes any clock, as older releases did.
+func TestClock_CatalogInTheFuture(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd", group: "hq/gd"})
+		hq := sites["hq-a"]
+		hq.stage()
+		release := func() (startedRollout, string) {
+			digest := hq.push("prod/web:live", image(100, 1))
+			hq.where("prod/web:live", "gd", inState("held"))
+			r := hq.promote("prod/web:live", "", "{name: all, groups: ['**']}")
+			r.in("succeeded", 1)
+			return r, digest
+		}
+		hq.host.SetClock(400 * oneDay)
+		early, first := release()
+		hq.supervised = true
+		hq.bootsWithClock(0)
+		hq.ready()
+
+		later, _ := release()
+		for _, r := range []startedRollout{early, later} {
+			if ended := r.in("succeeded", 1).GetEnded().AsTime(); time.Since(ended).Abs() > time.Minute {
+				t.Errorf("a rollout counts as ended at %s", ended)
+			}
+		}
+		later.steer("rollback")
+		sites["gd"].shows("prod/web:live", first)
+	})
+}
