@@ -511,3 +511,19 @@ func testFreezeBounds(t *testing.T) {
 		t.Errorf("a freeze that a policy bounds is said to have no bound: %v", x)
 	}
 }
+
+// A pipeline promotes as soon as it sees the old image again, before headquarters has heard of that.
+func TestPromote_RightAfterARollback(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
+		hq := sites["hq"]
+		for _, tag := range []string{"1", "2"} {
+			hq.quiet("app/web:"+tag, hq.push("app/web:"+tag, image(100, 1)))
+		}
+		wrong := hq.promote("app/web:1", "live", "{name: all, groups: ['**']}")
+		wrong.in("succeeded", 1)
+		wrong.steer("rollback")
+		_, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"app/web:2"}, As: "live"})
+		must(t, err)
+	})
+}

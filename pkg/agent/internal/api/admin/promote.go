@@ -5,7 +5,9 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -13,6 +15,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
@@ -47,6 +50,7 @@ func (s *RolloutHandlers) startRollout(
 	if resp, err := plans.Released(ctx, req); resp != nil || err != nil {
 		return resp, err
 	}
+	s.awaitRollbacks(ctx, req)
 	p, planWarnings, err := plans.Plan(req, s.Node.Health())
 	if err != nil {
 		return nil, err
@@ -106,6 +110,23 @@ func (s *RolloutHandlers) startRollout(
 	rollout.TracePromotion(span, resp.Rollout)
 	resp.Warnings = append(resp.Warnings, plans.EndReplaced(ctx, resp.Rollout, req.GetOthers(), actor)...)
 	return resp, nil
+}
+
+// awaitRollbacks gives the rollbacks in a request's repositories a moment to end. Sites show the old image a little before
+// their reports arrive, and a pipeline that has seen that image would be refused.
+func (s *RolloutHandlers) awaitRollbacks(ctx context.Context, req *adminv1.StartRolloutRequest) {
+	const longest, poll = 2 * time.Second, 50 * time.Millisecond
+	named := func(it *catalogv1.RolloutItem) bool {
+		return slices.ContainsFunc(req.GetRefs(), func(ref string) bool { return strings.HasPrefix(ref, it.GetRepository()+":") })
+	}
+	blocks := func(r *catalogv1.Rollout) bool {
+		return r.GetPhase() == catalog.RolloutRollingBack && !req.GetSupersede() && slices.ContainsFunc(r.GetItems(), named)
+	}
+	for began := time.Now(); slices.ContainsFunc(s.Node.Catalog().Rollouts(), blocks); {
+		if time.Since(began) >= longest || !wait.Sleep(ctx, poll) {
+			return
+		}
+	}
 }
 
 // mayPublish returns an error if the caller may not change the refs of a rollout.
