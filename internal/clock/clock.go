@@ -37,6 +37,8 @@ type Doubt struct {
 	Offset time.Duration
 	// RefutedBy is a site that believes another time. If it is empty, the machine's clock may be right.
 	RefutedBy string
+	// Corrected means that Now agrees with that site, so that others can go by it.
+	Corrected bool
 	// Began is for time.Since.
 	Began time.Time
 }
@@ -123,12 +125,12 @@ func (c *Clock) accept(machine time.Time) {
 	c.time, c.believed, c.doubt = machine.Round(0), machine.Round(0), nil
 }
 
-// Reading is what the clock of another agent's machine shows.
+// Reading is the time of another agent.
 type Reading struct {
 	Site string
 	Time time.Time
-	// Doubted means that the agent does not believe it either. It then confirms only that much time has passed, since two
-	// dead batteries show the same early date.
+	// Doubted means that it is only what that agent's machine shows. It then confirms only that much time has passed, since
+	// two dead batteries show the same early date.
 	Doubted bool
 	// Below means that the agent is in a group below. This agent takes its time only if the own clock is behind, or shows an even
 	// later one. So a city can't send its province into the future at each boot.
@@ -166,8 +168,9 @@ func (c *Clock) Compare(readings ...Reading) {
 		if against.Time.After(c.time) && (!against.Below || c.doubt.Offset < 0 || against.Time.Before(machine)) {
 			c.time = against.Time
 		}
-		if offset := machine.Sub(c.time); c.doubt.RefutedBy == "" || (offset-c.doubt.Offset).Abs() > Tolerance {
-			c.doubt = &Doubt{Offset: offset, RefutedBy: against.Site, Began: c.doubt.Began}
+		offset, corrected := machine.Sub(c.time), against.Time.Sub(c.time).Abs() <= Tolerance
+		if c.doubt.RefutedBy == "" || corrected != c.doubt.Corrected || (offset-c.doubt.Offset).Abs() > Tolerance {
+			c.doubt = &Doubt{Offset: offset, RefutedBy: against.Site, Corrected: corrected, Began: c.doubt.Began}
 		}
 	}
 }

@@ -170,16 +170,20 @@ func TestClock_OnlyHeadquartersWasOff(t *testing.T) {
 	})
 }
 
-// A new site has stored no time. Its certificate and its parent tell it that its clock is wrong.
+// A new site has stored no time. Its certificate and its parent tell it that its clock is wrong. It can then confirm that of a city.
 func TestClock_WrongAtTheFirstStart(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
-		f := startRenewing(t, "hq/hq-a", "hq/gd/gd")
-		gd := f.sites["gd"]
+		f := startRenewing(t, "hq/hq-a", "hq/gd/gd", "hq/gd/sz/sz")
+		gd, sz := f.sites["gd"], f.sites["sz"]
 		gd.stop()
 		must(t, os.RemoveAll(gd.dir+"/data"))
 		gd.bootsWithClock(8 * time.Hour)
 		f.sites["hq-a"].treeSays("gd", "degraded", "is wrong by +8h")
+		sz.stop()
+		time.Sleep(10 * time.Minute)
+		sz.start()
 		f.delivers("app/web:1")
+		f.sites["hq-a"].treeSays("sz", "synced")
 	})
 }
 

@@ -149,7 +149,7 @@ func certificateProblem(e *env.Env, id *identity.Source) string {
 	if end := id.NotAfter(); !e.Now().Before(end) {
 		return wording.CertificateEnded(end)
 	}
-	return diagnose.ClockBehind(id, e.Now())
+	return diagnose.ClockBehind(e, id)
 }
 
 // hasReported reports whether this site has reported on its replayed catalog. Until then, commands know nothing of it.

@@ -4193,7 +4193,8 @@ type VersionResponse struct {
 	Now *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=now,proto3" json:"now,omitempty"`
 	// fabric_address is where others reach this agent: HOST:PORT.
 	FabricAddress string `protobuf:"bytes,5,opt,name=fabric_address,json=fabricAddress,proto3" json:"fabric_address,omitempty"`
-	// machine_time is what the clock of the machine shows. It is set only if the agent does not believe that.
+	// machine_time is what the clock of the machine shows. It is set only if the agent neither believes that, nor has
+	// learned the time from another agent.
 	MachineTime   *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=machine_time,json=machineTime,proto3" json:"machine_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -94,7 +94,7 @@ func (s *SiteHandlers) doctorAt(ctx context.Context, site, actor string) (*admin
 func (s *SiteHandlers) Version(context.Context, *adminv1.VersionRequest) (*adminv1.VersionResponse, error) {
 	resp := &adminv1.VersionResponse{Version: s.AgentVersion, Site: s.Config.Site,
 		Group: s.Config.Group, Now: timestamppb.New(s.Env.Now()), FabricAddress: s.Config.Fabric.Advertise}
-	if s.Env.ClockDoubt() != nil {
+	if d := s.Env.ClockDoubt(); d != nil && !d.Corrected {
 		resp.MachineTime = timestamppb.New(s.Env.Machine())
 	}
 	return resp, nil

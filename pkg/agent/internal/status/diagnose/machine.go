@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
@@ -93,7 +94,7 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 		if t.Renew {
 			own = judgeRenewal("certificate", d.Issuer.Problem(), d.Identity.NotAfter(), now)
 		}
-		if why := ClockBehind(d.Identity, now); why != "" {
+		if why := ClockBehind(d.Env, d.Identity); why != "" {
 			own = Fail("certificate", why, "synchronise the clock of this machine with NTP")
 		}
 		if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
@@ -110,9 +111,9 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 	return out
 }
 
-// ClockBehind returns a sentence if the certificate of a site has not begun at a time, and otherwise "".
-func ClockBehind(id *identity.Source, now time.Time) string {
-	if begins := id.Certificate().Leaf.NotBefore; now.Before(begins) {
+// ClockBehind returns a sentence if the certificate of a site has not begun by a clock that is believed, and otherwise "".
+func ClockBehind(e *env.Env, id *identity.Source) string {
+	if begins, now := id.Certificate().Leaf.NotBefore, e.Now(); now.Before(begins) && e.ClockDoubt() == nil {
 		return fmt.Sprintf("the clock of this machine shows %s, and the certificate begins at %s",
 			now.UTC().Format(time.RFC3339), begins.UTC().Format(time.RFC3339))
 	}
