@@ -17,6 +17,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/testing/world"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // outage draws how long a fault lasts. The limits lie around the timeouts of raft, of calls and of links.
@@ -216,7 +217,7 @@ func (t *site) lose(path string, content bool, lasts time.Duration) {
 		t.boot()
 		s.until(t.name+" has a vote again", func() error {
 			id, err := t.voterID()
-			return errors.Join(err, unless(id != oldID || path == metaDB, "the group has only its old disk"))
+			return errors.Join(err, unless(id != oldID || path == metaDB, "the group has only its old disk"), t.group.knowsVoter(id))
 		})
 	}
 	if t.group.parent == nil {
@@ -308,6 +309,18 @@ func (t *site) voterID() (string, error) {
 		return "", fmt.Errorf("it has none: %v, %v", resp, err)
 	}
 	return resp.GetMembers()[i].GetId(), nil
+}
+
+// knowsVoter returns an error unless all running members have a vote in their logs. What only the root lists is lost
+// if it crashes.
+func (g *group) knowsVoter(id string) error {
+	for _, t := range g.sites {
+		a := t.running().supervisor.Agent()
+		if a != nil && !slices.ContainsFunc(a.Node.Servers(), func(s tree.Server) bool { return s.ID == id && s.Voter }) {
+			return fmt.Errorf("%s does not know of it", t.name)
+		}
+	}
+	return nil
 }
 
 // deleteBelow deletes a tag below headquarters by hand. The agent must put it back.
