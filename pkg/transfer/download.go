@@ -281,7 +281,10 @@ func (d *download) fetchInTurn(ctx context.Context, r *request, end int64) (err 
 	})()
 	defer context.AfterFunc(d.fl.f.ctx, func() { cancel(ErrClosed) })()
 	err = d.ask(asking, r)
-	if errors.Is(context.Cause(asking), errRecalled) && !errors.As(err, new(*localError)) {
+	switch cause := context.Cause(asking); {
+	case err != nil && errors.As(errors.Join(err, cause), new(*localError)): // this stream or another one can't write
+		go d.countRecalled(*r)
+	case errors.Is(cause, errRecalled):
 		go d.countRecalled(*r)
 		return nil
 	}
@@ -348,6 +351,10 @@ func (d *download) take(r *request, m *piece) error {
 	before := fl.parts.kept(r.pos)
 	err := m.each(func(p []byte) error {
 		if err := fl.parts.add(d.in, r.pos, p); err != nil {
+			// The piece is dropped. The callers count what this request has brought of it since the last whole block.
+			begin := r.pos - r.pos%store.PieceSize
+			end := min(begin+store.PieceSize, fl.size)
+			d.lost(fl.parts.kept(r.pos) - begin + end - min(r.end, end))
 			return &localError{fmt.Errorf("writing %s at byte %d: %w", fl.digest, r.pos, err)}
 		}
 		r.pos += int64(len(p))

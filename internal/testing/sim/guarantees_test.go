@@ -213,3 +213,21 @@ func TestOlderRecordFromAnotherParent(t *testing.T) {
 		s.converge()
 	})
 }
+
+// What arrives for a spool that can't be written crosses the link again, so it must be counted.
+func TestBytesForAFullDiskAreCounted(t *testing.T) {
+	scenario(t, func(s *sim) {
+		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
+		city := s.addGroup(hq, "city", groupSpec{registries: 1}).sites[0]
+		s.start()
+		r, f := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:v1")
+		img := &image{repo: f.repo, blobs: map[string][]byte{}}
+		img.top = img.add(registrytest.NewImage(1, registrytest.Bytes(1, 2<<20)))
+		free := city.host.FillDisk(func(op string) bool { return op == "ingest.data.write" }) // the blob has its files already
+		s.publish(r, f, s.register(img))
+		s.sleep(20 * time.Second)
+		free()
+		s.converge()
+		s.checkLinks()
+	})
+}
