@@ -7,7 +7,9 @@ import (
 	"io/fs"
 	"log/slog"
 	"runtime"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -47,6 +49,9 @@ type Disk struct {
 	stopped  chan struct{}
 	stopOnce sync.Once
 
+	// waiting is set while a leader repeats a write instead of yielding. For the others that is a disk that does not answer.
+	waiting atomic.Bool
+
 	mu      sync.Mutex
 	lastErr error
 	slowest time.Duration // of the recent writes
@@ -67,6 +72,9 @@ func (d *Disk) Stop() { d.stopOnce.Do(func() { close(d.stopped) }) }
 func (d *Disk) Err() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.lastErr != nil && d.waiting.Load() {
+		return ErrStalled
+	}
 	return d.lastErr
 }
 
@@ -137,7 +145,12 @@ func (d *Disk) retry(op string, write func() error) error {
 func (d *Disk) StoreLogs(logs []*raft.Log) error {
 	write := func() error { return d.Store.StoreLogs(logs) }
 	if d.canYield() {
-		return d.try("raft.append", write)
+		if !slices.ContainsFunc(logs, func(l *raft.Log) bool { return l.Type == raft.LogConfiguration }) {
+			return d.try("raft.append", write)
+		}
+		// Raft would use a list of members that it has not stored, and that no other member ever gets.
+		d.waiting.Store(true)
+		defer d.waiting.Store(false)
 	}
 	return d.retry("raft.append", write)
 }

@@ -2,6 +2,7 @@ package raftio
 
 import (
 	"log/slog"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -31,6 +32,30 @@ func TestDisk_SlowWritesStallOnce(t *testing.T) {
 			if err := d.StoreLog(&raft.Log{Index: uint64(i + 1)}); err != nil || d.Err() != nil || stalls != step.stalls {
 				t.Fatalf("write %d: %v, %v, %d stalls", i, err, d.Err(), stalls)
 			}
+		}
+	})
+}
+
+func TestDisk_StoresEachListOfMembers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, began := raft.NewInmemStore(), time.Now()
+		d := NewDisk(store, func(string) error {
+			if time.Since(began) < time.Minute {
+				return syscall.ENOSPC
+			}
+			return nil
+		}, slog.New(slog.DiscardHandler), func() bool { return true }, func() {})
+		if err := d.StoreLog(&raft.Log{Index: 1}); err == nil {
+			t.Fatal("a leader does not yield")
+		}
+		time.AfterFunc(time.Second, func() {
+			if d.Err() != ErrStalled {
+				t.Errorf("the leader keeps leading while it waits: %v", d.Err())
+			}
+		})
+		err := d.StoreLog(&raft.Log{Index: 1, Type: raft.LogConfiguration})
+		if last, _ := store.LastIndex(); err != nil || last != 1 || d.Err() != nil {
+			t.Errorf("%v, %v, and the log ends at %d", err, d.Err(), last)
 		}
 	})
 }
