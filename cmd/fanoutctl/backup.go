@@ -25,7 +25,7 @@ func (a *app) backupCommand() *cobra.Command {
 files that it names, the certificate authority, and the signing key. It contains neither root.key
 nor images. An existing file is replaced only when the new one is complete.
 
-FILE is secret: whoever has it can act as headquarters. It gets mode 0600.
+FILE is secret: anybody who has it can act as headquarters. It gets mode 0600.
 
 Run the command on the machine of an agent of headquarters, as root or as the agent's user. To
 restore, run "tar -xf FILE -C /" on the new machine, start the agent, and run "fanoutctl catalog
