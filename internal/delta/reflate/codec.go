@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"hash/crc32"
+	"slices"
 )
 
 var errMisfit = errors.New("the model predicts too many tokens wrongly")
@@ -57,8 +58,16 @@ func (c *codec) poll() error {
 // tokens, and a model that fits needs only one pass.
 func (c *codec) encode(s *segment) error {
 	s.sum = crc32.ChecksumIEEE(s.plain())
-	best, farthest := other, -1
-	for m, spent := other+1, 0; m < len(models) && spent <= 2*len(s.tokens); m++ {
+	if m := likelyModel(s); m != other {
+		if err := c.encodeWith(s, m, 8); err != errMisfit {
+			return err
+		}
+	}
+	best, farthest, last := other, -1, goFast-1
+	if s.recipe != gzipRecipe {
+		last = goFast
+	}
+	for m, spent := other+1, 0; m <= last && spent <= 2*len(s.tokens); m++ {
 		if err := c.encodeWith(s, m, 1024); err != errMisfit {
 			return err
 		}
@@ -70,6 +79,17 @@ func (c *codec) encode(s *segment) error {
 		return err
 	}
 	return c.encodeWith(s, other, 0)
+}
+
+// likelyModel returns the model that a segment shows without a trial, or other.
+func likelyModel(s *segment) int {
+	switch {
+	case s.recipe == guidedRecipe:
+		return guided
+	case s.recipe == streamsRecipe && slices.ContainsFunc(s.items, func(it item) bool { return it.tokens > 0 && it.size == fastBlock }):
+		return goFast
+	}
+	return other
 }
 
 func (c *codec) encodeWith(s *segment, model, tolerance int) error {
@@ -111,7 +131,7 @@ func (c *codec) begin(s *segment, model, items int) (int, error) {
 		return 0, errRecipe
 	}
 	clear(c.marks[:])
-	c.reset(models[model], s)
+	c.reset(model, s)
 	return items, nil
 }
 
@@ -122,7 +142,9 @@ func (c *codec) item(s *segment, it *item, tokens []token) error {
 	}
 	o, w := &c.odds, &s.out
 	it.kind = c.symbol(o.kind[c.kind][:], it.kind)
-	if c.kind = it.kind; it.kind == framing {
+	if c.kind = it.kind; it.kind == framing && s.recipe == streamsRecipe {
+		return c.between(s, it)
+	} else if it.kind == framing {
 		it.pad, it.raw, c.floor = c.symbol(o.pad[:], it.pad), c.bytes(it.raw, o.raw[1:], maxFrame), c.at
 		if c.decoding {
 			w.align(it.pad)
@@ -145,6 +167,21 @@ func (c *codec) item(s *segment, it *item, tokens []token) error {
 		w.buf = append(reserve(w.buf, it.size, maxOutput), s.text[c.at:][:it.size]...)
 	}
 	c.at += it.size
+	return nil
+}
+
+// between codes text that is not compressed.
+func (c *codec) between(s *segment, it *item) error {
+	it.pad, it.size = c.symbol(c.odds.pad[:], it.pad), c.number(&c.odds.number, it.size)
+	if it.size > len(s.text)-c.at {
+		return errRecipe
+	}
+	if c.decoding {
+		s.out.align(it.pad)
+		s.out.buf = append(reserve(s.out.buf, it.size, maxOutput), s.text[c.at:][:it.size]...)
+	}
+	c.at += it.size
+	c.floor = c.at
 	return nil
 }
 

@@ -14,9 +14,12 @@ type size struct{ enoughPlain, enoughTokens, plain, tokens int }
 
 var fullSize = size{maxPlain * 3 / 4, maxTokens * 3 / 4, maxPlain, maxTokens}
 
-// An inflater parses a gzip blob into segments.
+// An inflater parses a gzip blob, or the streams of a file, into segments.
 type inflater struct {
 	bitReader
+	recipe    byte
+	streams   []int64 // the offsets of the streams that follow, and then the end of the file
+	guide     *guide
 	size      size
 	step      func(*segment) error // parses the next item; it is nil after the last one
 	history   []byte
@@ -28,7 +31,7 @@ type inflater struct {
 }
 
 func newInflater(blob io.Reader, size size) *inflater {
-	f := &inflater{bitReader: bitReader{src: blob, buf: make([]byte, 32<<10)}, size: size}
+	f := &inflater{bitReader: bitReader{src: blob, buf: make([]byte, 32<<10)}, recipe: gzipRecipe, size: size}
 	f.step = f.gzipHeader
 	return f
 }
@@ -38,7 +41,7 @@ func (f *inflater) next(s *segment) error {
 	if f.step == nil {
 		return io.EOF
 	}
-	s.begin(f.history, 0)
+	s.begin(f.recipe, f.history, 0)
 	s.phase, s.floor, f.raw = f.pos&7, int(max(0, int64(s.start)-f.member)), 0
 	for f.step != nil && len(s.plain()) < f.size.enoughPlain && len(s.tokens) < f.size.enoughTokens &&
 		len(s.items) < maxItems && f.raw < maxRaw-maxFrame {
@@ -55,6 +58,9 @@ func (f *inflater) next(s *segment) error {
 		f.sum, f.member = crc32.Update(f.sum, crc32.IEEETable, s.text[from:]), f.member+int64(len(s.text)-from)
 	}
 	f.history = append(f.history[:0], s.tail()...)
+	if f.guide != nil {
+		return f.guide.skip(s)
+	}
 	return nil
 }
 
@@ -116,8 +122,35 @@ func (f *inflater) gzipTrailer(s *segment) error {
 	return nil
 }
 
+// between copies a part of the file up to its next stream.
+func (f *inflater) between(s *segment) error {
+	pad := f.take(-f.pos & 7)
+	left := f.streams[0] - f.offset()/8
+	if left < 0 {
+		return decline("its streams overlap")
+	}
+	n := int(min(left, 64<<10))
+	s.text, f.member = f.appendBytes(reserve(s.text, n+slack, maxText), n), int64(-n) // a new window begins after it
+	if last := len(s.items) - 1; last >= 0 && s.items[last].kind == framing {
+		s.items[last].size += n
+	} else {
+		f.add(s, item{kind: framing, pad: pad, size: n})
+	}
+	if int64(n) == left {
+		if f.streams, f.step = f.streams[1:], f.block; len(f.streams) == 0 {
+			f.step = nil
+		}
+	}
+	return nil
+}
+
 func (f *inflater) endBlock(final bool) {
-	if f.step = f.block; final {
+	switch {
+	case !final:
+		f.step = f.block
+	case f.recipe == streamsRecipe:
+		f.step = f.between
+	default:
 		f.step = f.gzipTrailer
 	}
 }

@@ -9,12 +9,14 @@ type model struct {
 	good     int // after a match of this length, the next position gets a quarter of the tries
 	lazy     int // a match of this length is taken without a look at the next position
 	nice     int // a match of this length ends the search
-	tries    int // the most candidates of a search; 0 means that the model predicts nothing
+	tries    int // the most candidates of a search; 0: the model has no such search
 }
 
 const (
-	never = maxMatch + 1
-	other = 0 // the model for encoders that no other model fits
+	never  = maxMatch + 1
+	other  = 0  // the model for encoders that no other model fits
+	goFast = 13 // see fast.go
+	guided = 14 // see guide.go
 )
 
 // A recipe names a model by its index. Split tries them in this order.
@@ -32,11 +34,16 @@ var models = [...]model{
 	{"Go, level 5", 4, never, 16, 32, 32},
 	{"Go, level 7", 4, never, 32, 128, 256},
 	{"Go, level 8", 4, never, 128, 258, 1024},
+	goFast: {name: "Go, level 1", shortest: 4},
+	guided: {name: "a guide", shortest: 4},
 }
 
 // A matcher predicts the tokens of a text.
 type matcher struct {
 	model
+	id     int    // of the model
+	hints  []hint // those that predict has not passed
+	fast   fastSearch
 	text   []byte // with its slack
 	floor  int    // no match starts before it
 	reach  int    // the longest distance
@@ -50,9 +57,12 @@ type matcher struct {
 	rank [1 << 16]uint16 // for each position, 1 + the rank of the previous one in its chain
 }
 
-func (m *matcher) reset(model model, s *segment) {
-	m.model, m.text, m.floor, m.hashed, m.steps = model, s.text[:len(s.text)+slack], s.floor, 0, 0
-	if m.reach, m.mask = window, 1<<32-1; model.shortest == 3 {
+func (m *matcher) reset(id int, s *segment) {
+	m.model, m.text, m.floor, m.hashed, m.steps = models[id], s.text[:len(s.text)+slack], s.floor, 0, 0
+	if m.id, m.hints = id, s.hints; id == goFast {
+		m.warmUp(s.start)
+	}
+	if m.reach, m.mask = window, 1<<32-1; m.shortest == 3 {
 		m.reach, m.mask = window-262, 1<<24-1
 	}
 	clear(m.head[:])
@@ -140,6 +150,12 @@ func (m *matcher) find(at, best, most, tries int) (found token) {
 
 // predict returns the token at a position of a block that ends at end.
 func (m *matcher) predict(at, end int) token {
+	switch m.id {
+	case goFast:
+		return m.predictFast(at, end)
+	case guided:
+		return m.predictGuided(at, end)
+	}
 	here := m.ahead
 	if m.ahead = 0; here == 0 {
 		if int(m.link[uint16(at)]) > m.reach {

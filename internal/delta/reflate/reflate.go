@@ -1,4 +1,5 @@
-// Package reflate splits a gzip blob into its plain text and a recipe, and joins them again, bit for bit.
+// Package reflate splits a gzip blob, or a file with deflate streams in it, into its plain text and a recipe. It joins
+// them again, bit for bit.
 //
 // It needs no particular encoder. It predicts the tokens and the headers of the deflate blocks from the plain text, and
 // the recipe corrects the predictions. Recipes are a frozen format, which DESIGN.md describes.
@@ -15,13 +16,18 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"slices"
 
 	"github.com/fanout-io/fanout/internal/delta/cores"
 )
 
+const maxWorkers = 4
+
+// The first byte of a recipe says what it describes.
 const (
-	version    = 1
-	maxWorkers = 4
+	gzipRecipe    = 1
+	streamsRecipe = 2
+	guidedRecipe  = 3
 )
 
 // ErrDeclined means that a blob is not a gzip stream that this package can rebuild.
@@ -40,13 +46,21 @@ func Split(ctx context.Context, blob io.Reader, plain, recipe io.Writer, workers
 	return split(ctx, newInflater(blob, fullSize), plain, recipe, workers)
 }
 
+// SplitStreams is Split for a file of some size that has raw deflate streams at some offsets, in ascending order. Its
+// plain text is the file with each of these streams replaced by its text.
+func SplitStreams(ctx context.Context, file io.Reader, size int64, offsets []int64, plain, recipe io.Writer, workers int) error {
+	in := newInflater(file, fullSize)
+	in.recipe, in.streams, in.step = streamsRecipe, append(slices.Clip(offsets), size), in.between
+	return split(ctx, in, plain, recipe, workers)
+}
+
 func split(ctx context.Context, in *inflater, plain, recipe io.Writer, workers int) error {
 	free := newFreeList()
 	next := func() (*segment, error) {
 		s := free.get()
 		return s, in.next(s)
 	}
-	frame := []byte{version}
+	frame := []byte{in.recipe}
 	emit := func(s *segment) error {
 		defer free.put(s)
 		frame = binary.AppendUvarint(frame, uint64(len(s.body)))
@@ -66,10 +80,12 @@ func split(ctx context.Context, in *inflater, plain, recipe io.Writer, workers i
 // too little. A false recipe may yield another blob without an error, so the caller must check the digest.
 func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers int) error {
 	in := &recipeReader{recipe: bufio.NewReader(recipe), plain: plain}
-	if v, err := in.recipe.ReadByte(); err != nil {
+	in.guide, _ = plain.(*guide)
+	var err error
+	if in.kind, err = in.recipe.ReadByte(); err != nil {
 		return readError("recipe", err)
-	} else if v != version {
-		return fmt.Errorf("the recipe has the unknown version %d", v)
+	} else if in.kind < gzipRecipe || in.kind > guidedRecipe || (in.kind == guidedRecipe) != (in.guide != nil) {
+		return fmt.Errorf("the recipe has the unknown version %d", in.kind)
 	}
 	free := newFreeList()
 	next := func() (*segment, error) {
@@ -90,7 +106,7 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 		rest.acc, rest.n, started = rest.acc|s.out.acc, s.out.n, true
 		return write(blob, s.out.buf)
 	}
-	err := cores.Map(ctx, min(workers, maxWorkers), next, worker(ctx, (*codec).decode), emit)
+	err = cores.Map(ctx, min(workers, maxWorkers), next, worker(ctx, (*codec).decode), emit)
 	if err == nil && (rest.n != 0 || !started) {
 		return errRecipe
 	}
@@ -119,7 +135,9 @@ func write(w io.Writer, parts ...[]byte) error {
 // A recipeReader cuts a recipe and its plain text into segments.
 type recipeReader struct {
 	recipe  *bufio.Reader
+	kind    byte
 	plain   io.Reader
+	guide   *guide // it is plain, or nil
 	history []byte
 }
 
@@ -141,12 +159,15 @@ func (r *recipeReader) next(s *segment) error {
 		return readError("recipe", err)
 	}
 	s.sum = binary.LittleEndian.Uint32(s.body)
-	s.begin(r.history, int(size))
+	s.begin(r.kind, r.history, int(size))
 	s.text = s.text[:s.start+int(size)]
 	if _, err := io.ReadFull(r.plain, s.plain()); err != nil {
 		return readError("plain text", err)
 	} else if crc32.ChecksumIEEE(s.plain()) != s.sum {
 		return errPlain
+	}
+	if r.guide != nil {
+		r.guide.give(s)
 	}
 	r.history = append(r.history[:0], s.tail()...)
 	return nil

@@ -173,8 +173,9 @@ func TestBadInputOfJoin(t *testing.T) {
 		{slices.Concat(plain, []byte{0}), recipe},
 		{slices.Concat([]byte{^plain[0]}, plain[1:]), recipe},
 		{plain, slices.Concat(recipe, []byte{0})},
-		{plain, slices.Concat([]byte{version + 1}, recipe[1:])},
-		{nil, {version, 0}},
+		{plain, slices.Concat([]byte{guidedRecipe}, recipe[1:])},
+		{plain, slices.Concat([]byte{guidedRecipe + 1}, recipe[1:])},
+		{nil, {gzipRecipe, 0}},
 	}
 	for n := range recipe {
 		bad = append(bad, [2][]byte{plain, recipe[:n]})
@@ -230,10 +231,10 @@ func TestMemory(t *testing.T) {
 // The search takes shortcuts, but the format defines it as a plain walk along one chain.
 func TestFindEqualsPlainWalk(t *testing.T) {
 	s, m := new(segment), new(matcher)
-	s.begin(nil, 100_000)
+	s.begin(gzipRecipe, nil, 100_000)
 	s.text = append(s.text, sampleText(100_000)...)
-	for _, model := range models[other+1:] {
-		m.reset(model, s)
+	for id := other + 1; id < goFast; id++ {
+		m.reset(id, s)
 		for at := 0; at < len(s.text)-maxMatch; at += 17 {
 			m.index(at)
 			beat := m.shortest - 1 + at%3*(at%5)
@@ -337,8 +338,15 @@ func FuzzJoin(f *testing.F) {
 	for _, level := range []int{gzip.HuffmanOnly, 0, 1, 6} {
 		f.Add(roundTrip(f, compress(plain, level), plain, smallSize))
 		f.Add(roundTrip(f, compress(plain, level), plain, fullSize))
+		file, offsets := withStreams(level, plain[:1000], plain[1000:3000], plain[3000:4000], plain[4000:])
+		f.Add(streamsRoundTrip(f, file, offsets, plain))
+		f.Add(guidedRoundTrip(f, compress(plain, level), compress(plain, 5)))
 	}
-	f.Fuzz(func(t *testing.T, recipe []byte) { joinBytes(plain, recipe) })
+	guide := compress(plain, 5)
+	f.Fuzz(func(t *testing.T, recipe []byte) {
+		joinBytes(plain, recipe)
+		JoinGuided(t.Context(), bytes.NewReader(guide), bytes.NewReader(recipe), io.Discard, 1)
+	})
 }
 
 func BenchmarkLayer(b *testing.B) {

@@ -32,6 +32,7 @@ type tokenOdds struct {
 func (c *codec) block(tokens []token, end int) ([]token, error) {
 	m, missed := &c.matcher, 0
 	m.ahead = 0
+	m.fast.begin(c.at)
 	for i, at := 0, c.at; at < end; i++ {
 		if i%256 == 0 {
 			if c.at = at; c.decoding {
@@ -48,7 +49,7 @@ func (c *codec) block(tokens []token, end int) ([]token, error) {
 		if !c.decoding {
 			t = tokens[i]
 		}
-		if m.tries == 0 {
+		if m.id == other {
 			t = c.spell(t, at, end)
 			c.mark(t, at)
 		} else if guess := m.predict(at, end); c.flag(&c.odds.right[missed], t == guess) {
@@ -62,7 +63,7 @@ func (c *codec) block(tokens []token, end int) ([]token, error) {
 		if c.decoding {
 			tokens = append(tokens, t)
 		}
-		at += t.length()
+		at, m.fast.matched = at+t.length(), t.dist() > 0
 		c.tokens++
 	}
 	c.at = end

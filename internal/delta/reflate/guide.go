@@ -1,0 +1,122 @@
+package reflate
+
+import (
+	"bytes"
+	"context"
+	"io"
+)
+
+// guidedWorkers leaves memory for the hints, and for the library that writes the guide.
+const guidedWorkers = 2
+
+// SplitGuided is Split with a guide: another gzip blob of the same text, whose matches are the predictions. The recipe is
+// small if the two differ mostly in their Huffman codes.
+func SplitGuided(ctx context.Context, blob, guide io.Reader, plain, recipe io.Writer, workers int) error {
+	in := newInflater(blob, fullSize)
+	in.recipe, in.guide = guidedRecipe, newGuide(guide)
+	return split(ctx, in, plain, recipe, min(workers, guidedWorkers))
+}
+
+// JoinGuided is Join for a recipe of SplitGuided. It takes the plain text from the guide.
+func JoinGuided(ctx context.Context, guide, recipe io.Reader, blob io.Writer, workers int) error {
+	return Join(ctx, newGuide(guide), recipe, blob, min(workers, guidedWorkers))
+}
+
+// Disagreement returns the part of a blob's matches that a guide lacks. Both may be cut anywhere. It is not known if they
+// have too little text in common.
+func Disagreement(blob, guide []byte) (share float64, known bool) {
+	a, b := newGuide(bytes.NewReader(blob)), newGuide(bytes.NewReader(guide))
+	_, _ = io.Copy(io.Discard, b)
+	_, _ = io.CopyN(io.Discard, a, b.read)
+	wrong, others := 0, b.hints
+	for _, h := range a.hints[:a.passed] {
+		for len(others) > 0 && others[0].at < h.at {
+			others = others[1:]
+		}
+		wrong += bit(len(others) == 0 || others[0] != h)
+	}
+	return float64(wrong) / float64(max(a.passed, 1)), a.passed >= 64
+}
+
+// A hint is a match of a guide.
+type hint struct {
+	at    uint32 // the low bits of its position in the whole text, or its position in a segment
+	token token
+}
+
+// A guide reads the plain text of a blob, and keeps its matches until a segment takes them.
+type guide struct {
+	in     *inflater
+	parsed segment
+	text   []byte // that is parsed and not read
+	read   int64
+	hints  []hint
+	passed int // how many of them are in the text that was read
+	err    error
+}
+
+func newGuide(blob io.Reader) *guide { return &guide{in: newInflater(blob, probeSize)} }
+
+func (g *guide) Read(p []byte) (int, error) {
+	for len(g.text) == 0 {
+		if g.err != nil {
+			return 0, g.err
+		}
+		g.parse()
+	}
+	n := copy(p, g.text)
+	g.text, g.read = g.text[n:], g.read+int64(n)
+	for g.passed < len(g.hints) && int32(g.hints[g.passed].at-uint32(g.read)) < 0 {
+		g.passed++
+	}
+	return n, nil
+}
+
+func (g *guide) parse() {
+	s := &g.parsed
+	if g.err = g.in.next(s); g.err != nil && g.err != errTruncated {
+		return
+	}
+	at, tokens := uint32(g.read), s.tokens
+	for _, it := range s.items {
+		end := at + uint32(it.size)
+		for _, t := range tokens[:it.tokens] {
+			if t.dist() > 0 {
+				g.hints = append(g.hints, hint{at, t})
+			}
+			at += uint32(t.length())
+		}
+		at, tokens = end, tokens[it.tokens:]
+	}
+	g.text = s.plain()
+}
+
+// skip reads past the text of a segment, and gives it its hints.
+func (g *guide) skip(s *segment) error {
+	if _, err := io.CopyN(io.Discard, g, int64(len(s.plain()))); err != nil {
+		return readError("guide", err)
+	}
+	g.give(s)
+	return nil
+}
+
+// give moves the hints for the text that was read to the segment that ends with it.
+func (g *guide) give(s *segment) {
+	s.hints = append(s.hints[:0], g.hints[:g.passed]...)
+	for i := range s.hints {
+		s.hints[i].at -= uint32(g.read) - uint32(len(s.text))
+	}
+	g.hints, g.passed = append(g.hints[:0], g.hints[g.passed:]...), 0
+}
+
+func (m *matcher) predictGuided(at, end int) token {
+	for len(m.hints) > 0 && int(m.hints[0].at) < at {
+		m.hints = m.hints[1:]
+	}
+	if len(m.hints) > 0 {
+		if h := m.hints[0]; int(h.at) == at && h.token.length() <= end-at && h.token.dist() <= at-m.floor {
+			return h.token
+		}
+	}
+	return token(m.text[at])
+}
