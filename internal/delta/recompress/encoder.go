@@ -45,7 +45,8 @@ const (
 )
 
 // specs is part of the format: only append to it, and give new encoders a new bit of [Set], since older sites do not
-// know them. If two encoders fit a blob equally well, the first is chosen.
+// know them. An encoder runs the release of its library that both sites have. If two encoders fit a blob equally well,
+// the first is chosen.
 var specs = [...]spec{
 	0:  {name: "no encoder"},
 	1:  {"gzip of Go up to 1.26 at level 1, as crane and ko write it", goFlate, 1, uncut, goFastHeader, 85},
@@ -65,6 +66,12 @@ func (e Encoder) spec() *spec { return &specs[e.id] }
 
 // String describes the encoder for people.
 func (e Encoder) String() string { return e.spec().name }
+
+// ID returns the number of the encoder in the format, and EncoderOf is its inverse.
+func (e Encoder) ID() byte { return e.id }
+
+// EncoderOf returns the encoder with an ID, which need not be valid.
+func EncoderOf(id byte) Encoder { return Encoder{id} }
 
 // Needs returns the library that [Split] and [Join] need.
 func (e Encoder) Needs() Set { return e.spec().library }

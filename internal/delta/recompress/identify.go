@@ -11,7 +11,14 @@ import (
 
 // Identify returns the encoder that reproduces the start of a blob, among the allowed libraries that are [Available].
 // The head may be cut anywhere, and should have 1 MiB if the blob has. [Split] may still find that the rest differs.
-func Identify(head []byte, allowed Set) (Encoder, bool) {
+func Identify(head []byte, allowed Set) (Encoder, bool) { return IdentifyBy(head, allowed, editShare) }
+
+// A Distance returns the part of a blob that an encoder's output gets wrong, if that is long enough to tell. Unless it is
+// whole, it is a prefix.
+type Distance func(head, output []byte, whole bool) (share float64, known bool)
+
+// IdentifyBy is Identify with another measure.
+func IdentifyBy(head []byte, allowed Set, distance Distance) (Encoder, bool) {
 	var fit []Encoder
 	for id, s := range specs {
 		if s.library&allowed != 0 && s.mayWrite(head) && s.library&Available() != 0 {
@@ -38,9 +45,10 @@ func Identify(head []byte, allowed Set) (Encoder, bool) {
 		_, err := io.CopyN(&plain, text, int64(size-plain.Len()))
 		final := err != nil || size > block
 		fit = slices.DeleteFunc(fit, func(e Encoder) bool {
+			output, failure := e.predict(plain.Bytes(), err == io.EOF)
 			var known bool
-			cost[e.id], known = e.cost(head, plain.Bytes(), err == io.EOF)
-			return cost[e.id] > maxShare || final && !known
+			cost[e.id], known = distance(head, output, err == io.EOF)
+			return failure != nil || known && cost[e.id] > maxShare || final && !known
 		})
 		if len(fit) == 0 {
 			return Encoder{}, false
@@ -64,13 +72,12 @@ func (s *spec) mayWrite(head []byte) bool {
 		(string(head[4:8]) != goHeader[4:8] || s.header[4:8] == goHeader[4:8])
 }
 
-// cost returns the size of the recipe as a share of the head. It is unknown if the encoder has written too little.
-func (e Encoder) cost(head, plain []byte, whole bool) (share float64, known bool) {
-	packed, err := e.predict(plain, whole)
+// editShare is the Distance that counts the bytes of the edits.
+func editShare(head, packed []byte, whole bool) (share float64, known bool) {
 	if !whole {
 		head = head[:min(len(head), len(packed))]
 	}
-	if err != nil || !whole && len(head) < 64 {
+	if !whole && len(head) < 64 {
 		return 0, false
 	}
 	var d differ

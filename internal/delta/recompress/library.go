@@ -13,26 +13,32 @@ type Set uint64
 
 const (
 	goFlate Set = 1 << iota
+	_           // klauspost/flate 1.18.2 to 1.20.3
+	_           // klauspost/zstd 1.16.7 to 1.20.2
 	klauspostFlate
 	klauspostZstd
 )
 
-// libraries has, in the order of the bits, the SHA-256 of what each library's encoders write for the vectors.
-// Never change a sum: a release that writes other bytes needs a new bit and new encoders.
-var libraries = [...]struct{ name, sum string }{
-	{"compress/flate of Go up to 1.26", "02749d1fcc0259f9a377c69bf3c80d1f949931f9144d72ad98e65a64f3ce4e7d"},
-	{"klauspost/flate 1.18.2 to 1.20.3", "ea4aebcecc32e4ca9737c447db3cb137151a7aa1dde8f421b9e0d97eac88b4e0"},
-	{"klauspost/zstd 1.16.7 to 1.20.2", "f7459728aa7e98a7a934700ead22d5039698774c9d785491041b63120e95d424"},
+// Guides are the libraries whose releases find the same matches, and differ in their Huffman codes.
+const Guides = klauspostFlate
+
+// libraries has the SHA-256 of what each library's encoders write for the vectors. Never change a sum: a release that
+// writes other bytes needs a new bit.
+var libraries = [...]struct {
+	bit       Set
+	name, sum string
+}{
+	{goFlate, "compress/flate of Go up to 1.26", "02749d1fcc0259f9a377c69bf3c80d1f949931f9144d72ad98e65a64f3ce4e7d"},
+	{klauspostFlate, "klauspost/flate 1.20.5", "a86cb374102531aaf2ddb31bb16805bc5ed3655db463c206656bf7e66bc5e544"},
+	{klauspostZstd, "klauspost/zstd 1.20.5", "879118b416a3af71be2561e145c77634c92178df0368d81264b76c1dd4e6973d"},
 }
 
 // String names the libraries for people.
 func (s Set) String() string {
 	var names []string
-	for i := range 64 {
-		if s>>i&1 != 0 && i < len(libraries) {
-			names = append(names, libraries[i].name)
-		} else if s>>i&1 != 0 {
-			names = append(names, fmt.Sprintf("unknown library %d", i))
+	for _, l := range libraries {
+		if s&l.bit != 0 {
+			names = append(names, l.name)
 		}
 	}
 	if names == nil {
@@ -47,9 +53,9 @@ func Available() Set { return available() }
 
 var available = sync.OnceValue(func() (s Set) {
 	text := vector(chunkSize + 100_000)
-	for i, l := range libraries {
-		if vectorSum(1<<i, text) == l.sum {
-			s |= 1 << i
+	for _, l := range libraries {
+		if vectorSum(l.bit, text) == l.sum {
+			s |= l.bit
 		}
 	}
 	return s

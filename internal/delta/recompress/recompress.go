@@ -98,6 +98,18 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 	return e.run(ctx, workers, chunks.next, func(c chunk) error { return p.add(c.packed, c.last) })
 }
 
+// Compress writes what an encoder makes of a plain text.
+func Compress(ctx context.Context, e Encoder, plain io.Reader, blob io.Writer, workers int) error {
+	if err := e.check(); err != nil {
+		return err
+	}
+	chunks := chunker{r: plain}
+	return e.run(ctx, workers, chunks.next, func(c chunk) error {
+		_, err := blob.Write(c.packed)
+		return err
+	})
+}
+
 // run compresses the chunks from next, and passes them to emit in order.
 func (e Encoder) run(ctx context.Context, workers int, next func() (chunk, error), emit func(chunk) error) error {
 	if e.spec().cuts != parallel {

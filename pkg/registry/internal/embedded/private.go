@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 
@@ -39,6 +40,8 @@ func (p private) guard(next http.Handler) http.Handler {
 			return
 		case outside && r.Method == http.MethodPost && p.has(r.FormValue("from")):
 			r.Form.Del("from") // an upload begins, as for any blob that can't be mounted
+		case outside && r.Method == http.MethodGet:
+			r = r.WithContext(context.WithValue(r.Context(), readsKey{}, true))
 		}
 		next.ServeHTTP(w, r)
 	})
@@ -64,15 +67,33 @@ type hiding struct {
 	private private
 }
 
-// Walk implements driver.StorageDriver. The registry uses it to list repositories and tags.
+// hides reports whether a client's lists leave out a path of the storage.
+func (h hiding) hides(ctx context.Context, file string) bool {
+	name := strings.TrimPrefix(file, "/docker/registry/v2/repositories/")
+	dir, tag := path.Split(name)
+	hold := strings.HasSuffix(dir, "/_manifests/tags/") && oci.IsHoldTag(tag)
+	return h.private != "" && !isOwn(ctx) && (hold || h.private.has(name))
+}
+
+// Walk implements driver.StorageDriver. The registry uses it for lists of repositories, and for pages of tags.
 func (h hiding) Walk(ctx context.Context, root string, f driver.WalkFn, options ...func(*driver.WalkOptions)) error {
 	return h.StorageDriver.Walk(ctx, root, func(fi driver.FileInfo) error {
-		name := strings.TrimPrefix(fi.Path(), "/docker/registry/v2/repositories/")
-		dir, tag := path.Split(name)
-		hold := strings.HasSuffix(dir, "/_manifests/tags/") && oci.IsHoldTag(tag)
-		if h.private != "" && !isOwn(ctx) && (hold || h.private.has(name)) {
+		if h.hides(ctx, fi.Path()) {
 			return driver.ErrSkipDir
 		}
 		return f(fi)
 	}, options...)
 }
+
+// List implements driver.StorageDriver. The registry uses it for whole lists of tags. It also looks up the tags of a
+// manifest that way, to remove them with it, so only requests that read get shorter lists.
+func (h hiding) List(ctx context.Context, dir string) ([]string, error) {
+	files, err := h.StorageDriver.List(ctx, dir)
+	if ctx.Value(readsKey{}) == nil {
+		return files, err
+	}
+	return slices.DeleteFunc(files, func(file string) bool { return h.hides(ctx, file) }), err
+}
+
+// readsKey is set in the context of a request that only reads.
+type readsKey struct{}
