@@ -16,14 +16,15 @@ func (a *app) savingsCommand() *cobra.Command {
 		Use:   "savings OLD NEW",
 		Short: "Show what an update costs with deltas, without an agent",
 		Long: `Show how many bytes a site that has the image OLD receives for the image NEW, layer by layer, and
-why a layer has no delta. The command downloads the changed layers, and makes the deltas as an agent
-does. It needs no agent, and space for one unpacked layer in the temporary directory.
+why a layer has no delta. The command downloads the layers, chooses the bases and makes the deltas as
+an agent does. It needs no agent, and space for a few unpacked layers in the temporary directory.
 
 Write the images as for docker or crane: a name without a host is at Docker Hub. They may be in two
 registries. Logins come from "docker login". A registry on this machine may use plain HTTP.
 
 For an index, all platforms that both images have are compared. A layer that they share counts once.
-On a fast link, an agent may send whole layers instead, because they arrive sooner.`,
+A site that has other images may find better bases in them. On a fast link without a limit, an agent
+may fetch whole layers instead, because they arrive sooner.`,
 		Example: `  fanoutctl savings harbor.example.com/team/app:1.4 harbor.example.com/team/app:1.5
   fanoutctl savings nginx:1.27.3 nginx:1.27.4 --platform linux/amd64 -o json`,
 		Args: args(2, 2, "two images, OLD and NEW"), ValidArgsFunction: cobra.NoFileCompletions,

@@ -115,7 +115,7 @@ func testDelta(t *testing.T) {
 	}
 	time.Sleep(5 * time.Second)
 	before := toSZ.Bytes()
-	sz.settings += "delta: always\n" // or else it would measure its link with this small layer
+	sz.settings += "delta: always\n" // or else it would measure its link with this small layer, since it has crashed
 	sz.start()
 	sz.shows("app/web:2", appImage(5).Manifest.Digest)
 	if sum(deltasMade, gd...) != 1 || sum(layersRebuilt, sz) != 1 {
@@ -218,32 +218,40 @@ func testDeltaPinsAndPurge(t *testing.T) {
 	}
 }
 
-// TestDelta_SlowEnds: with "auto", a layer does not wait long for a delta that is late at either end.
+// TestDelta_SlowEnds: with "auto", a layer waits for a delta that is late at either end for half a minute, and an urgent
+// one hardly at all.
 func TestDelta_SlowEnds(t *testing.T) {
 	for _, slow := range []string{"hq", "gd"} {
-		t.Run(slow, func(t *testing.T) {
-			inWorld(t, func(t *testing.T) {
-				sites := start(t, spec{name: "hq", group: "hq", fake: true}, spec{name: "gd", group: "hq/gd", fake: true})
-				hq, gd, old := sites["hq"], sites["gd"], registrytest.Bytes(1, mib)
-				hq.thin("hq", "hq/gd")
-				publish := func(ref string, layer []byte) {
-					digest := hq.push(ref, registrytest.NewImage(1, layer))
-					_, err := hq.publishes(&adminv1.PublishRequest{Ref: ref})
-					must(t, err)
-					gd.shows(ref, digest)
-					time.Sleep(time.Second)
-				}
-				publish("app/web:1", old)
-				sites[slow].faulty.AddFault(harbortest.Fault{Hang: true, Match: func(r *http.Request) bool {
-					return r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, registry.DigestOf(old))
-				}})
-				began := time.Now()
-				if publish("app/web:2", append([]byte("new"), old...)); time.Since(began) > 13*time.Second {
-					t.Errorf("a layer that needs 8 s on the link took %s", time.Since(began))
-				}
+		for urgent, most := range map[bool]time.Duration{true: 13 * time.Second, false: 43 * time.Second} {
+			t.Run(fmt.Sprint(slow, "/urgent=", urgent), func(t *testing.T) {
+				inWorld(t, func(t *testing.T) {
+					sites := start(t, spec{name: "hq", group: "hq", fake: true}, spec{name: "gd", group: "hq/gd", fake: true})
+					hq, gd, old := sites["hq"], sites["gd"], registrytest.Bytes(1, mib)
+					hq.thin("hq", "hq/gd")
+					publish := func(ref string, layer []byte) {
+						digest := hq.push(ref, registrytest.NewImage(1, layer))
+						_, err := hq.publishes(&adminv1.PublishRequest{Ref: ref, Urgent: urgent})
+						must(t, err)
+						gd.shows(ref, digest)
+						time.Sleep(time.Second)
+					}
+					publish("app/web:1", old)
+					sites[slow].hangOn(old)
+					began := time.Now()
+					if publish("app/web:2", append([]byte("new"), old...)); time.Since(began) > most {
+						t.Errorf("a layer that needs 8 s on the link took %s", time.Since(began))
+					}
+				})
 			})
-		})
+		}
 	}
+}
+
+// hangOn makes a site's fake registry hang in reads of a blob, until repair is called.
+func (s *site) hangOn(blob []byte) (repair func()) {
+	return s.faulty.AddFault(harbortest.Fault{Hang: true, Match: func(r *http.Request) bool {
+		return r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, registry.DigestOf(blob))
+	}})
 }
 
 // replaceBlob replaces a blob in the files of a site's embedded registry. It does so atomically, because an agent drops a
@@ -320,13 +328,14 @@ func TestDelta_Faults(t *testing.T) {
 	}
 }
 
-// TestDelta_Reach: a site gets no delta from or to a blob of another repository, and no other blob in place of a delta.
+// TestDelta_Reach: a site gets no delta from or to a blob outside its scope, no sketch of one, and no other blob in place of a delta.
 func TestDelta_Reach(t *testing.T) { inWorld(t, testDeltaReach) }
 
 func testDeltaReach(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "subscribe: {repositories: [app/**]}\n"})
 	hq, gd := sites["hq"], sites["gd"]
-	hq.push("secret/key:1", appImage(3))
+	secret := hq.push("secret/key:1", appImage(3))
+	other := hq.push("app/other:1", appImage(4))
 	hq.push("app/web:1", appImage(1))
 	root := hq.push("app/web:2", appImage(2))
 	gd.shows("app/web:2", root)
@@ -336,7 +345,7 @@ func testDeltaReach(t *testing.T) {
 		}))
 	must(t, err)
 	defer conn.Close()
-	client, caller := transferv1.NewTransferServiceClient(conn), &transferv1.Caller{Group: "hq/gd", Site: "gd"}
+	client, caller := transferv1.NewTransferServiceClient(conn), &transferv1.Caller{Group: "hq/gd", Site: "gd", ChecksBases: true}
 	purpose := &transferv1.Purpose{Repository: "app/web", Tag: "2", Root: root}
 	delta := func(from, to int) *transferv1.Delta {
 		return &transferv1.Delta{
@@ -344,13 +353,22 @@ func testDeltaReach(t *testing.T) {
 		}
 	}
 	for _, c := range []struct {
-		from, to int
-		want     codes.Code
-	}{{1, 2, codes.OK}, {3, 2, codes.NotFound}, {1, 3, codes.PermissionDenied}} {
-		_, err := client.OfferDelta(t.Context(),
-			&transferv1.OfferDeltaRequest{Caller: caller, Purpose: purpose, Delta: delta(c.from, c.to), Make: true})
+		from, to   int
+		repo, root string // of the base
+		want       codes.Code
+	}{
+		{1, 2, "", "", codes.OK}, {4, 2, "app/other", other, codes.OK}, {1, 3, "", "", codes.PermissionDenied},
+		{3, 2, "", "", codes.NotFound}, {3, 2, "secret/key", secret, codes.NotFound}, {3, 2, "", secret, codes.NotFound},
+		{3, 2, "app/other", other, codes.NotFound}, {3, 2, "app/../secret/key", secret, codes.NotFound},
+		{0, 2, "", "", codes.OK}, {0, 3, "", "", codes.PermissionDenied}, // sketches
+	} {
+		d := delta(c.from, c.to)
+		if d.BaseRepository, d.BaseRoot = c.repo, c.root; c.from == 0 {
+			d.Base = ""
+		}
+		_, err := client.OfferDelta(t.Context(), &transferv1.OfferDeltaRequest{Caller: caller, Purpose: purpose, Delta: d, Make: true})
 		if status.Code(err) != c.want {
-			t.Errorf("from %d to %d: %v, want %v", c.from, c.to, err, c.want)
+			t.Errorf("%+v: %v", c, err)
 		}
 	}
 	_, err = receiveAll[transferv1.FetchResponse](client.Fetch(t.Context(), &transferv1.FetchRequest{

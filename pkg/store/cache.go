@@ -22,6 +22,7 @@ var (
 	bucketManifestUse = []byte("manifest-use") // digest → sequence number of the last use, size
 	bucketManifestLRU = []byte("manifest-lru") // sequence number of the last use → digest
 	bucketCheckpoints = []byte("checkpoints")  // digest → checkpoint
+	bucketSketches    = []byte("sketches")     // sequence number → see sketches.go
 	keyManifestBytes  = []byte("manifest-bytes")
 )
 
@@ -149,7 +150,7 @@ func (c *cache) openDB() error {
 
 func (c *cache) prepare(tx *bolt.Tx) error {
 	for _, b := range [][]byte{bucketState, bucketBlobs, bucketManifests, bucketManifestUse, bucketManifestLRU,
-		bucketCheckpoints} {
+		bucketCheckpoints, bucketSketches} {
 		if _, err := tx.CreateBucketIfNotExists(b); err != nil {
 			return err
 		}

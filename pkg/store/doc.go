@@ -77,8 +77,8 @@
 // # Metadata
 //
 // meta.db (bbolt, synced) holds what only this site knows: the incarnation, ref states and
-// values. cache.db (bbolt, not synced) holds what can be read again: the content of the own registry, manifests and
-// checkpoints. cache.db is discarded if it is damaged, or if the machine crashed while it was open.
+// values. cache.db (bbolt, not synced) holds what can be read again: the content of the own registry, manifests,
+// sketches and checkpoints. cache.db is discarded if it is damaged, or if the machine crashed while it was open.
 //
 // Both files reuse their free pages, and Open compacts one that is mostly free. Pages that were read do not stay
 // resident. See internal/files/boltfile.

@@ -55,6 +55,20 @@ func (s *scheduler) measured() int64 {
 	return s.carries
 }
 
+// Measurement returns the bytes per second that the link was last seen to carry without limits, or 0, and how long ago.
+func (f *Fetcher) Measurement() (perSecond int64, age time.Duration) {
+	f.link.mu.Lock()
+	defer f.link.mu.Unlock()
+	return f.link.measured(), time.Since(f.link.carriedAt)
+}
+
+// SetMeasurement restores what Measurement has returned in an earlier process.
+func (f *Fetcher) SetMeasurement(perSecond int64, age time.Duration) {
+	f.link.mu.Lock()
+	defer f.link.mu.Unlock()
+	f.link.carries, f.link.carriedAt = perSecond, time.Now().Add(-age)
+}
+
 // linkRate is Fetcher.LinkRate. Until a large blob has crossed the link, the pacer's rate is all that is known.
 func (s *scheduler) linkRate() int64 {
 	s.mu.Lock()
@@ -78,6 +92,12 @@ func (s *scheduler) capacity(r Rank) int64 {
 		return 0
 	}
 	return max(int64(most), 1)
+}
+
+func (s *scheduler) isLimited(r Rank) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.lowestLimit(r) != rate.Inf
 }
 
 func (s *scheduler) lowestLimit(r Rank) rate.Limit {

@@ -1,22 +1,28 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
-// Delta names a delta between two blobs of a repository. A delta is content like any other, with a digest of its own.
+// Delta names a delta between two blobs. A delta is content like any other, with a digest of its own.
 type Delta struct {
 	Base, Target string // digests
 	TargetSize   int64
-	Libraries    uint64 // the compression libraries that the receiver has
+	Libraries    uint64 // the compression libraries that the receiver has, and its versions of the format
+	// BaseRepository is empty if it is that of the target. BaseRoot is an image in it that has the base, and may be empty.
+	BaseRepository, BaseRoot string
 }
 
 // DeltaOf returns the Delta of a message, which may be nil.
 func DeltaOf(d *transferv1.Delta) Delta {
-	return Delta{Base: d.GetBase(), Target: d.GetTarget(), TargetSize: d.GetTargetSize(), Libraries: d.GetLibraries()}
+	return Delta{
+		Base: d.GetBase(), Target: d.GetTarget(), TargetSize: d.GetTargetSize(), Libraries: d.GetLibraries(),
+		BaseRepository: d.GetBaseRepository(), BaseRoot: d.GetBaseRoot(),
+	}
 }
 
 // Message is the inverse of DeltaOf.
@@ -24,11 +30,14 @@ func (d Delta) Message() *transferv1.Delta {
 	if d == (Delta{}) {
 		return nil
 	}
-	return &transferv1.Delta{Base: d.Base, Target: d.Target, TargetSize: d.TargetSize, Libraries: d.Libraries}
+	return &transferv1.Delta{
+		Base: d.Base, Target: d.Target, TargetSize: d.TargetSize, Libraries: d.Libraries,
+		BaseRepository: d.BaseRepository, BaseRoot: d.BaseRoot,
+	}
 }
 
 // Deltas makes deltas for other sites, or finds them further up. The server has checked that the caller may read the
-// target. Its methods return ErrNotFound if there is no such delta.
+// target, but not the base. Its methods return ErrNotFound if there is no such delta.
 type Deltas interface {
 	Offer(context.Context, *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error)
 	// Confirm returns an error unless the requested digest is that of the requested delta.
@@ -66,7 +75,8 @@ func (s *Server) authorizeFetch(ctx context.Context, req *transferv1.FetchReques
 }
 
 func (s *Server) authorizeDelta(ctx context.Context, c *transferv1.Caller, p *transferv1.Purpose, d *transferv1.Delta) error {
-	if err := checkDigests([]string{d.GetBase(), d.GetTarget()}); err != nil {
+	target := d.GetTarget()
+	if err := checkDigests([]string{cmp.Or(d.GetBase(), target), cmp.Or(d.GetBaseRoot(), target), target}); err != nil {
 		return err
 	}
 	if size := d.GetTargetSize(); size <= 0 || size > MaxBlob {
@@ -75,7 +85,7 @@ func (s *Server) authorizeDelta(ctx context.Context, c *transferv1.Caller, p *tr
 	if s.cfg.Deltas == nil || !s.cfg.Fellow(c) && !s.isBelow(c) {
 		return fmt.Errorf("%w: this site has no deltas for %s", ErrNotFound, c.GetGroup())
 	}
-	return s.cfg.Authorize(ctx, c, p, true, d.GetTarget())
+	return s.cfg.Authorize(ctx, c, p, true, target)
 }
 
 // Stops returns the StoppedError of this site's link if that stops content of a priority now, and otherwise nil.

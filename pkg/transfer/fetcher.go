@@ -335,6 +335,7 @@ type Progress struct {
 	Since      time.Time
 	Queued     bool  // waits for a free slot
 	Err        error // why the last source failed, if nothing has arrived since
+	DeltaStep  transferv1.DeltaStep
 }
 
 func (f *Fetcher) allFlights() []*flight {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/store"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
 // flight is the shared state of the handles on one fetch.
@@ -39,6 +40,7 @@ type flight struct {
 	ranked     atomic.Pointer[Rank]
 	later      atomic.Bool  // waits until a source has the complete blob
 	rebuilds   atomic.Bool  // it is a delta from which this site rebuilds a blob
+	deltaStep  atomic.Int32 // a transferv1.DeltaStep
 	uncounted  atomic.Int64 // bytes from outside the group: see countLink
 	// deltaFailures counts towards deltaTries. Only the flight's goroutine uses it.
 	deltaFailures int
@@ -166,7 +168,7 @@ func (fl *flight) progress() Progress {
 	defer fl.mu.Unlock()
 	return Progress{
 		Digest: fl.digest, Size: fl.size, Have: fl.have.Load(), Source: fl.source, Since: fl.since,
-		Rate: fl.meter.value(), Queued: fl.queued.Load(), Err: fl.lastErr,
+		Rate: fl.meter.value(), Queued: fl.queued.Load(), Err: fl.lastErr, DeltaStep: transferv1.DeltaStep(fl.deltaStep.Load()),
 	}
 }
 

@@ -36,6 +36,7 @@ func (fl *flight) rebuild(src Source, req Request) (committed bool, err error) {
 		return false, err
 	}
 	r := &Rebuild{Request: req, Source: src, fl: fl}
+	defer r.SetStep(transferv1.DeltaStep_DELTA_STEP_UNSPECIFIED)
 	err = fl.routed(src, func(ctx context.Context) error { return fl.f.cfg.Rebuild(ctx, r) })
 	if r.lost != nil {
 		return false, &localError{r.lost}
@@ -51,6 +52,12 @@ func (fl *flight) rebuild(src Source, req Request) (committed bool, err error) {
 
 // Priority returns the priority of the blob now.
 func (r *Rebuild) Priority() transferv1.Priority { return r.fl.rank().Priority }
+
+// SetStep sets the DeltaStep of the blob's Progress.
+func (r *Rebuild) SetStep(step transferv1.DeltaStep) { r.fl.deltaStep.Store(int32(step)) }
+
+// Limited reports whether a budget or a configured limit applies to the blob now.
+func (r *Rebuild) Limited() bool { return r.fl.f.link.isLimited(r.fl.rank()) }
 
 // Left returns how many bytes of the blob are missing, and how many of other blobs that do not come after it.
 func (r *Rebuild) Left() (own, others int64) {
@@ -77,7 +84,7 @@ func (r *Rebuild) KnownRate() int64 { return r.fl.f.link.capacity(r.fl.rank()) }
 
 // Download requests the blob itself, until it is complete or enough returns true.
 func (r *Rebuild) Download(ctx context.Context, enough func() bool) error {
-	return r.fl.download(ctx, r.Source, r.Request, enough)
+	return r.Source.Blame(r.fl.download(ctx, r.Source, r.Request, enough))
 }
 
 // Fetch brings a delta into the spool, and returns a reader that the caller must close. It calls begun when the delta

@@ -9,6 +9,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
 // Why is the document of `why`.
@@ -55,17 +56,19 @@ type Hop struct {
 	Since         *time.Time `json:"since"`
 	Source        string     `json:"source"`
 	Blob          string     `json:"blob"`
-	BytesDone     int64      `json:"bytesDone"`
-	BytesTotal    int64      `json:"bytesTotal"`
-	BytesLeft     int64      `json:"bytesLeft"`
-	Rate          int64      `json:"rate"`
-	Attempts      uint32     `json:"attempts"`
-	NextAttempt   *time.Time `json:"nextAttempt,omitempty"`
-	LastContact   *time.Time `json:"lastContact,omitempty"`
-	Live          bool       `json:"live"`
-	Away          string     `json:"away"`
-	Receipt       *Receipt   `json:"receipt,omitempty"`
-	Summary       string     `json:"summary"`
+	// DeltaStep is "base", "make" or "rebuild" while the blob waits for the work on a delta.
+	DeltaStep   string     `json:"deltaStep,omitempty"`
+	BytesDone   int64      `json:"bytesDone"`
+	BytesTotal  int64      `json:"bytesTotal"`
+	BytesLeft   int64      `json:"bytesLeft"`
+	Rate        int64      `json:"rate"`
+	Attempts    uint32     `json:"attempts"`
+	NextAttempt *time.Time `json:"nextAttempt,omitempty"`
+	LastContact *time.Time `json:"lastContact,omitempty"`
+	Live        bool       `json:"live"`
+	Away        string     `json:"away"`
+	Receipt     *Receipt   `json:"receipt,omitempty"`
+	Summary     string     `json:"summary"`
 	// BlobSince is when the blob was requested.
 	BlobSince *time.Time `json:"blobSince,omitempty"`
 }
@@ -104,7 +107,7 @@ func hopOf(h *adminv1.WhyHop) Hop {
 		Cause: t.GetCause(), ExactCause: t.GetExactCause(), Mend: t.GetMend(), Status: t.GetStatus(),
 		Code: t.GetCode(), Message: t.GetMessage(), Summary: t.GetSummary(),
 		Since: moment(h.GetSince()), Source: b.GetSource(), Blob: b.GetDigest(), BytesDone: b.GetHave(),
-		BytesTotal: b.GetSize(), BytesLeft: h.GetBytesLeft(), Rate: b.GetRate(),
+		BytesTotal: b.GetSize(), BytesLeft: h.GetBytesLeft(), Rate: b.GetRate(), DeltaStep: deltaSteps[b.GetDeltaStep()].name,
 		BlobSince: moment(b.GetSince()), Attempts: h.GetAttempts(), NextAttempt: moment(h.GetNextAttempt()),
 		LastContact: moment(h.GetLastContact()), Live: h.GetLive(), Away: h.GetAway(),
 	}
@@ -219,6 +222,11 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 		if now != nil && h.BlobSince != nil && now.Sub(*h.BlobSince) < justAsked {
 			still = "just requested"
 		}
+		for _, step := range deltaSteps {
+			if step.name == h.DeltaStep {
+				still = step.text
+			}
+		}
 		add("%s, %s", line, cmp.Or(rate(h.Rate), still))
 	}
 	if h.BytesLeft > 0 {
@@ -226,6 +234,15 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 	}
 	return lines
 }
+
+var deltaSteps = map[transferv1.DeltaStep]struct{ name, text string }{
+	transferv1.DeltaStep_DELTA_STEP_BASE:    {"base", "waiting for a base for a delta"},
+	transferv1.DeltaStep_DELTA_STEP_MAKE:    {"make", "a delta is being made"},
+	transferv1.DeltaStep_DELTA_STEP_REBUILD: {"rebuild", "it is being rebuilt from a delta"},
+}
+
+// DeltaStep describes the work on a delta for which a blob waits, or returns "".
+func DeltaStep(step transferv1.DeltaStep) string { return deltaSteps[step].text }
 
 // justAsked is how long a requested blob can have no data without a remark.
 const justAsked = 5 * time.Second

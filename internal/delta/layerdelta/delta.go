@@ -1,35 +1,36 @@
 // Package layerdelta turns one version of a compressed layer into the next, bit for bit. It knows nothing of agents.
 //
 // A delta has the difference of the two tars (internal/delta/bindelta), and a recipe that compresses the new tar as its builder
-// did (internal/delta/reflate or internal/delta/recompress). Its format is frozen:
+// did (internal/delta/reflate or internal/delta/recompress). In version 2, the deflate streams in which the tars differ are
+// unpacked first, in up to two levels. The format is frozen, and its numbers are big-endian:
 //
-//	"fdelta" 0x01   the name and the version
-//	1 byte          the method: 0 is not compressed, 1 is reflate, 2 is recompress
-//	8 bytes         the size of the new tar, big-endian
+//	"fdelta" 0x01   the name
+//	1 byte          the method (see methodPlain) plus 16 times the number of levels, which is 0 in version 1
+//	8 bytes         the size of the new tar
 //	8 bytes         the size of the recipe
 //	32 bytes        the SHA-256 of the text of the target's digest, so that a purge finds the delta
-//	the recipe, and then the difference of the tars up to the end
+//	16 bytes        for each level, the sizes of its list and of its recipe
+//	the recipe
+//	for each level, from the outer one: a list of the base's streams, and a recipe that packs those of the target
+//	the difference of the unpacked tars, up to the end
+//
+// A list has a uvarint for each stream: its distance from the end of the one before. Both versions have the same name and
+// label, so that an agent that only forwards a delta can purge it.
 //
 // A delta is untrusted. Apply bounds what it reads and writes, but only the digest of the result shows that it is right.
 package layerdelta
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"crypto/sha256"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
-
-	"github.com/fanout-io/fanout/internal/delta/bindelta"
 	"github.com/fanout-io/fanout/internal/delta/cores"
 	"github.com/fanout-io/fanout/internal/delta/recompress"
-	"github.com/fanout-io/fanout/internal/delta/reflate"
 	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
@@ -37,24 +38,20 @@ const (
 	magic      = "fdelta\x01"
 	headerSize = len(magic) + 1 + 8 + 8 + sha256.Size
 	// maxGrowth bounds how many times larger a tar is than its layer. gzip reaches 1,032.
-	maxGrowth = 1100
-	// splitMemory is the part of Options.Memory that is not for the difference of the tars. That gets half of the rest,
-	// because the garbage collector lets the heap grow to twice its size.
-	splitMemory = 64 << 20
-	bufferSize  = 256 << 10
+	maxGrowth  = 1100
+	bufferSize = 256 << 10
 )
+
+// Version2 is the bit among its libraries by which a receiver announces that version.
+const Version2 recompress.Set = 1 << 32
+
+// Libraries returns what this build announces.
+func Libraries() recompress.Set { return recompress.Available() | Version2 }
 
 // ErrDamaged means that a delta is not one, or not for this base and size.
 var ErrDamaged = errors.New("the delta is damaged")
 
-// File is a temporary file. Close removes it.
-type File interface {
-	io.WriteCloser
-	io.ReaderAt
-	Size() int64
-}
-
-// Options are the means for making a delta.
+// Options are the means for making a delta. Apply needs only Workers and Scratch.
 type Options struct {
 	Target    string         // the digest of the target
 	Libraries recompress.Set // that the receiver has
@@ -98,96 +95,6 @@ func copyAll(ctx context.Context, to io.Writer, from io.Reader) error {
 	return context.Cause(ctx)
 }
 
-// Delta is a delta in temporary files. The caller closes it.
-type Delta struct {
-	Estimate // with exact sizes
-
-	header       []byte
-	recipe, diff File
-	doubtful     bool // a library needs many corrections
-}
-
-// Reader returns a new reader of the whole delta.
-func (d *Delta) Reader() io.Reader {
-	return io.MultiReader(bytes.NewReader(d.header), whole(d.recipe), whole(d.diff))
-}
-
-// Close removes the files.
-func (d *Delta) Close() error { return errors.Join(d.recipe.Close(), d.diff.Close()) }
-
-func whole(f File) *io.SectionReader { return io.NewSectionReader(f, 0, f.Size()) }
-
-// Make returns the delta from the tar of a base to a target blob, which it may open twice.
-func Make(ctx context.Context, base File, open func() (io.ReadCloser, error), o Options) (*Delta, error) {
-	d, err := makeWith(ctx, base, open, o)
-	if !errors.Is(err, recompress.ErrDiffers) && (err != nil || !d.doubtful) {
-		return d, err
-	}
-	o.Libraries = 0 // the library fits only the start
-	other, err := makeWith(ctx, base, open, o)
-	switch {
-	case d == nil:
-		return other, err
-	case err != nil:
-		return d, nil
-	case other.Size < d.Size:
-		d, other = other, d
-	}
-	return d, other.Close()
-}
-
-func makeWith(ctx context.Context, base File, open func() (io.ReadCloser, error), o Options) (_ *Delta, err error) {
-	target, err := open()
-	if err != nil {
-		return nil, err
-	}
-	defer target.Close()
-	read := &counter{w: io.Discard}
-	blob := bufio.NewReaderSize(io.TeeReader(target, read), TargetHead)
-	head, err := blob.Peek(TargetHead)
-	if err != nil && err != io.EOF {
-		return nil, err
-	}
-	m, err := methodFor(head, o.Libraries)
-	if err != nil {
-		return nil, err
-	}
-	d := new(Delta)
-	if d.recipe, err = o.Scratch(); err != nil {
-		return nil, err
-	}
-	if d.diff, err = o.Scratch(); err != nil {
-		return nil, errors.Join(err, d.recipe.Close())
-	}
-	r, w := io.Pipe()
-	tar := &counter{w: w}
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error {
-		err := cores.Run(func() error { return m.split(ctx, blob, tar, d.recipe, o.Workers) })
-		w.CloseWithError(err)
-		return err
-	})
-	g.Go(func() error {
-		err := bindelta.Diff(ctx, base, base.Size(), r, d.diff, (o.Memory-splitMemory)/2, o.Workers)
-		r.CloseWithError(err)
-		return err
-	})
-	if err = g.Wait(); err == nil && tar.n/maxGrowth > read.n {
-		err = fmt.Errorf("%w: it unpacks to more than %d times its size", ErrNoRecipe, maxGrowth)
-	}
-	if err != nil {
-		return nil, errors.Join(err, d.Close())
-	}
-	d.doubtful = m.id == methodLibrary && d.recipe.Size() > 1000+read.n/100
-	d.header = append([]byte(magic), m.id)
-	d.header = binary.BigEndian.AppendUint64(d.header, uint64(tar.n))
-	d.header = binary.BigEndian.AppendUint64(d.header, uint64(d.recipe.Size()))
-	label := sha256.Sum256([]byte(o.Target))
-	d.header = append(d.header, label[:]...)
-	d.Estimate = m.estimate(tar.n, d.recipe.Size(), int64(headerSize)+d.diff.Size())
-	return d, nil
-}
-
 type counter struct {
 	w io.Writer
 	n int64
@@ -206,54 +113,4 @@ func LeadsTo(content io.ReaderAt, digests []string) bool {
 	return string(header[:len(magic)]) == magic && slices.ContainsFunc(digests, func(digest string) bool {
 		return sha256.Sum256([]byte(digest)) == [sha256.Size]byte(header[headerSize-sha256.Size:])
 	})
-}
-
-// Apply writes the target of a delta, which has size bytes. base is the tar of the base.
-func Apply(ctx context.Context, base File, delta *io.SectionReader, size int64, target io.Writer, workers int) error {
-	var header [headerSize]byte
-	if _, err := delta.ReadAt(header[:], 0); err != nil || string(header[:len(magic)]) != magic {
-		return fmt.Errorf("%w: it has no header of version 1", ErrDamaged)
-	}
-	id, sizes := header[len(magic)], header[len(magic)+1:]
-	tarSize, recipeSize := binary.BigEndian.Uint64(sizes), binary.BigEndian.Uint64(sizes[8:])
-	if tarSize/maxGrowth > uint64(size) || recipeSize > uint64(delta.Size()-int64(headerSize)) {
-		return fmt.Errorf("%w: it names a tar of %d bytes and a recipe of %d", ErrDamaged, tarSize, recipeSize)
-	}
-	diffAt := int64(headerSize) + int64(recipeSize)
-	patch := bindelta.Patch(base, base.Size(), io.NewSectionReader(delta, diffAt, delta.Size()-diffAt))
-	defer patch.Close()
-	tar := io.LimitReader(patch, int64(tarSize))
-	recipe := io.NewSectionReader(delta, int64(headerSize), int64(recipeSize))
-	out := &bounded{w: target, left: size}
-	err := cores.Run(func() error {
-		switch id {
-		case methodPlain:
-			return copyAll(ctx, out, tar)
-		case methodPredicted:
-			return reflate.Join(ctx, tar, recipe, out, workers)
-		case methodLibrary:
-			return recompress.Join(ctx, tar, recipe, out, workers)
-		}
-		return fmt.Errorf("%w: method %d is unknown", ErrDamaged, id)
-	})
-	if err != nil {
-		return err
-	} else if out.left > 0 {
-		return fmt.Errorf("%w: its target lacks %d of %d bytes", ErrDamaged, out.left, size)
-	} else if _, err := io.ReadFull(patch, make([]byte, 1)); err != io.EOF {
-		return fmt.Errorf("%w: it does not end with its tar", ErrDamaged)
-	}
-	return nil
-}
-
-type bounded struct {
-	w    io.Writer
-	left int64
-}
-
-func (b *bounded) Write(p []byte) (int, error) {
-	if b.left -= int64(len(p)); b.left < 0 {
-		return 0, fmt.Errorf("%w: its target is too long", ErrDamaged)
-	}
-	return b.w.Write(p)
 }

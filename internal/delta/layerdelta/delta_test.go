@@ -87,7 +87,7 @@ func opener(blob []byte) func() (io.ReadCloser, error) {
 }
 
 func options() Options {
-	return Options{Libraries: recompress.Available(), Workers: 2, Memory: 128 << 20,
+	return Options{Libraries: Libraries(), Workers: 2, Memory: 128 << 20,
 		Scratch: func() (File, error) { return new(memory), nil }}
 }
 
@@ -109,7 +109,7 @@ func mustMake(t testing.TB, base, blob []byte, o Options) ([]byte, Estimate) {
 func apply(t testing.TB, base, delta []byte, size int) ([]byte, error) {
 	t.Helper()
 	var out bytes.Buffer
-	err := Apply(t.Context(), &memory{base}, whole(&memory{delta}), int64(size), &out, 2)
+	err := Apply(t.Context(), &memory{base}, whole(&memory{delta}), int64(size), &out, options())
 	if out.Len() > size || err == nil && out.Len() < size {
 		t.Fatalf("wrote %d of %d bytes: %v", out.Len(), size, err)
 	}
@@ -140,12 +140,28 @@ func TestMake_RoundTrip(t *testing.T) {
 func TestMake_LibraryFitsOnlyTheStart(t *testing.T) {
 	old := text(1, 4<<20)
 	blob := gzipped([]int{1, gzip.NoCompression}, old[:3<<20], old[3<<20:])
-	if m, err := methodFor(blob[:TargetHead], recompress.Available()); err != nil || m.id != methodLibrary {
-		t.Fatalf("the start has method %d: %v", m.id, err)
+	if _, ok := recompress.Identify(blob[:TargetHead], recompress.Available()); !ok {
+		t.Fatal("no library fits the start")
 	}
 	delta, _ := mustMake(t, old, blob, options())
 	if got, err := apply(t, old, delta, len(blob)); err != nil || !bytes.Equal(got, blob) || delta[len(magic)] != methodPredicted {
 		t.Fatalf("method %d: %v", delta[len(magic)], err)
+	}
+}
+
+// guidedBase is the text of guided.blob, which pgzip wrote with klauspost/compress 1.20.3.
+var guidedBase = text(1, 200_000)
+
+func TestMake_OtherReleaseOfLibrary(t *testing.T) {
+	blob := readFile(t, "guided.blob")
+	delta, e := mustMake(t, guidedBase, blob, options())
+	if got, err := apply(t, guidedBase, delta, len(blob)); err != nil || !bytes.Equal(got, blob) || e.Recipe > int64(len(blob))/100 {
+		t.Errorf("%+v: %v", e, err)
+	}
+	o := options()
+	o.Libraries = 0b111 // as older agents announce
+	if delta, _ := mustMake(t, guidedBase, blob, o); delta[len(magic)] != methodPredicted {
+		t.Errorf("an older agent gets method %d", delta[len(magic)])
 	}
 }
 
@@ -255,29 +271,43 @@ func TestApply_Expansion(t *testing.T) {
 
 // golden returns a delta from small and its blob. These files must never change.
 func golden(t testing.TB, name string) (delta, blob []byte) {
-	delta, err1 := os.ReadFile(filepath.Join("testdata", name+".delta"))
-	blob, err2 := os.ReadFile(filepath.Join("testdata", name+".blob"))
-	if err := errors.Join(err1, err2); err != nil {
+	return readFile(t, name+".delta"), readFile(t, name+".blob")
+}
+
+func readFile(t testing.TB, name string) []byte {
+	content, err := os.ReadFile(filepath.Join("testdata", name))
+	if err != nil {
 		t.Fatal(err)
 	}
-	return delta, blob
+	return content
 }
 
 func TestApply_Golden(t *testing.T) {
-	for _, b := range builders {
-		delta, blob := golden(t, b.name)
-		if got, err := apply(t, small, delta, len(blob)); err != nil || !bytes.Equal(got, blob) {
-			t.Errorf("%s: the blob differs: %v", b.name, err)
+	for name, base := range map[string][]byte{
+		"plain": small, "gzip": small, "gzip-1": small, "zstd": small,
+		"war": readFile(t, "war.base"), "program": readFile(t, "program.base"), "guided": guidedBase,
+	} {
+		delta, blob := golden(t, name)
+		if got, err := apply(t, base, delta, len(blob)); err != nil || !bytes.Equal(got, blob) {
+			t.Errorf("%s: the blob differs: %v", name, err)
 		}
 	}
 }
 
 func FuzzApply(f *testing.F) {
+	packed := readFile(f, "war.base")
 	for _, b := range builders {
 		delta, blob := golden(f, b.name)
 		f.Add(delta, uint16(len(blob)))
 	}
-	f.Fuzz(func(t *testing.T, delta []byte, size uint16) { _, _ = apply(t, small, delta, int(size)) })
+	for _, name := range []string{"war", "guided"} {
+		delta, blob := golden(f, name)
+		f.Add(delta, uint16(len(blob)))
+	}
+	f.Fuzz(func(t *testing.T, delta []byte, size uint16) {
+		_, _ = apply(t, small, delta, int(size))
+		_, _ = apply(t, packed, delta, int(size))
+	})
 }
 
 func TestGuess(t *testing.T) {

@@ -3,15 +3,12 @@ package layerdelta
 import (
 	"bytes"
 	"context"
-	"errors"
-	"fmt"
 	"io"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/delta/bindelta"
 	"github.com/fanout-io/fanout/internal/delta/cores"
 	"github.com/fanout-io/fanout/internal/delta/recompress"
-	"github.com/fanout-io/fanout/internal/delta/reflate"
 )
 
 // How many bytes from the start of each blob Guess wants.
@@ -27,64 +24,16 @@ const (
 	Worthwhile = 0.9
 )
 
-// Methods, as the header names them.
-const (
-	methodPlain = iota
-	methodPredicted
-	methodLibrary
-)
-
 // Nominal bytes per second on one core: of a tar, and for searchSpeed of the difference.
 const (
 	unpackSpeed = 300e6
 	diffSpeed   = 250e6 // with the index
 	patchSpeed  = 1000e6
 	searchSpeed = 2.5e6
+	// These are for the text of the streams inside a tar.
+	scanSpeed = 150e6
+	packSpeed = 25e6
 )
-
-// ErrNoRecipe means that no known method compresses a tar as the layer's builder did.
-var ErrNoRecipe = errors.New("its compression can't be reproduced")
-
-// method is a way to reproduce the compression of a layer.
-type method struct {
-	id      byte
-	builder string
-	encoder recompress.Encoder
-	share   float64 // of the recipe, as a part of the blob
-	speed   float64
-}
-
-// methodFor chooses the method by the start of a blob.
-func methodFor(head []byte, libraries recompress.Set) (method, error) {
-	if e, ok := recompress.Identify(head, libraries); ok {
-		return method{id: methodLibrary, builder: e.String(), encoder: e, speed: e.Speed()}, nil
-	}
-	switch {
-	case bytes.HasPrefix(head, []byte("\x1f\x8b")):
-		model, share, speed, err := reflate.Probe(head)
-		if err != nil {
-			return method{}, fmt.Errorf("%w: %w", ErrNoRecipe, err)
-		}
-		return method{id: methodPredicted, builder: "gzip: " + model, share: share, speed: speed}, nil
-	case bytes.HasPrefix(head, []byte("\x28\xb5\x2f\xfd")):
-		return method{}, fmt.Errorf("%w: it is zstd of another library or version", ErrNoRecipe)
-	}
-	return method{id: methodPlain, builder: "not compressed", speed: patchSpeed}, nil
-}
-
-func (m method) split(ctx context.Context, blob io.Reader, tar, recipe io.Writer, workers int) error {
-	switch m.id {
-	case methodLibrary:
-		return recompress.Split(ctx, m.encoder, blob, tar, recipe, workers)
-	case methodPredicted:
-		err := reflate.Split(ctx, blob, tar, recipe, workers)
-		if errors.Is(err, reflate.ErrDeclined) {
-			return fmt.Errorf("%w: %w", ErrNoRecipe, err)
-		}
-		return err
-	}
-	return copyAll(ctx, tar, blob)
-}
 
 // Estimate describes a delta.
 type Estimate struct {
@@ -95,23 +44,33 @@ type Estimate struct {
 }
 
 func (m method) estimate(tar, recipe, diff int64) Estimate {
-	at := func(speed float64) time.Duration { return time.Duration(float64(tar) / speed * float64(time.Second)) }
-	search := time.Duration(float64(diff) / searchSpeed * float64(time.Second))
+	both := takes(tar, unpackSpeed) + takes(tar, m.speed)
+	return Estimate{
+		Builder: m.builder, Size: recipe + diff, Recipe: recipe, Tar: tar,
+		Make: both + diffTime(tar, diff), Rebuild: both + takes(tar, patchSpeed),
+	}
+}
+
+func takes(bytes int64, speed float64) time.Duration {
+	return time.Duration(float64(bytes) / speed * float64(time.Second))
+}
+
+func diffTime(tar, diff int64) time.Duration {
+	search := takes(diff, searchSpeed)
 	if float64(diff) > 0.9*float64(tar) {
 		search /= 20 // random bytes are skipped
 	}
-	both := at(unpackSpeed) + at(m.speed)
-	return Estimate{
-		Builder: m.builder, Size: recipe + diff, Recipe: recipe, Tar: tar,
-		Make: both + at(diffSpeed) + search, Rebuild: both + at(patchSpeed),
-	}
+	return takes(tar, diffSpeed) + search
 }
 
 // Guess estimates the delta to a target of some size from the starts of both blobs. It takes about 0.1 s.
 func Guess(ctx context.Context, base, target []byte, size int64, libraries recompress.Set) (e Estimate, err error) {
 	const sample = 2 << 20
 	err = cores.Run(func() error {
-		m, err := methodFor(target, libraries)
+		var m method
+		for m, err = range methodsFor(target, libraries) {
+			break
+		}
 		if err != nil {
 			return err
 		}
@@ -123,6 +82,13 @@ func Guess(ctx context.Context, base, target []byte, size int64, libraries recom
 		}
 		times := float64(size) / float64(max(used, 1))
 		e = m.estimate(int64(times*float64(len(next))), int64(m.share*float64(size)), int64(times*float64(diff.n)))
+		if libraries&Version2 != 0 {
+			var text int64
+			for _, s := range findStreams(ctx, bytes.NewReader(next), []span{{0, int64(len(next))}}, unpackBudget(0)) {
+				text += s.plain
+			}
+			e.Make += takes(int64(2*times*float64(text)), scanSpeed)
+		}
 		return nil
 	})
 	return e, err

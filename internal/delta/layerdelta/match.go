@@ -22,15 +22,26 @@ type Image struct {
 }
 
 // maxManifests bounds how many manifests of an index Images reads.
-const maxManifests = 64
+const maxManifests = 10_000
 
-// Images returns the images under a manifest. get may return nil for a manifest that is to be left out.
-func Images(digest string, get func(digest string) ([]byte, error)) (images []Image, err error) {
+// Images returns the images under a manifest that fit a platform. get may return nil for a manifest that is to be left out.
+func Images(digest, platform string, get func(digest string) ([]byte, error)) (images []Image, err error) {
 	type child struct {
 		Digest   string
 		Platform struct{ OS, Architecture, Variant string }
 	}
-	for todo, n := []child{{Digest: digest}}, 0; len(todo) > 0 && n < maxManifests; todo = todo[1:] {
+	seen := map[child]bool{}
+	for todo := []child{{Digest: digest}}; len(todo) > 0 && len(seen) < maxManifests; todo = todo[1:] {
+		name := ""
+		if p := todo[0].Platform; p.OS != "" {
+			if name = p.OS + "/" + p.Architecture; p.Variant != "" && p.Variant != "v8" { // arm64 has no other
+				name += "/" + p.Variant
+			}
+		}
+		if seen[todo[0]] || !(Image{Platform: name}).Fits(Image{Platform: platform}) {
+			continue
+		}
+		seen[todo[0]] = true
 		content, err := get(todo[0].Digest)
 		if err != nil {
 			return nil, err
@@ -44,13 +55,7 @@ func Images(digest string, get func(digest string) ([]byte, error)) (images []Im
 		} else if err := json.Unmarshal(content, &m); err != nil {
 			return nil, fmt.Errorf("manifest %s: %w", todo[0].Digest, err)
 		}
-		m.Platform, n = "", n+1
-		if p := todo[0].Platform; p.OS != "" {
-			if m.Platform = p.OS + "/" + p.Architecture; p.Variant != "" && p.Variant != "v8" { // arm64 has no other
-				m.Platform += "/" + p.Variant
-			}
-		}
-		if todo = append(todo, m.Manifests...); len(m.Layers) > 0 {
+		if m.Platform, todo = name, append(todo, m.Manifests...); len(m.Layers) > 0 {
 			images = append(images, m.Image)
 		}
 	}
@@ -62,52 +67,21 @@ func (m Image) Fits(other Image) bool {
 	return m.Platform == other.Platform || m.Platform == "" || other.Platform == ""
 }
 
-// Base returns the layer of an old image from which the i-th layer of a new one has most likely come. That is the one
-// at the same position, if the images have the same shape. Otherwise it is the one that the same instruction has built,
-// or else the one of the most similar size. A layer that both images have comes last. config returns the content of a
-// config, or nil.
-func Base(old, next Image, i int, config func(Blob) []byte) Blob {
+// Candidates returns the layers of an old image in the order in which they are likely bases for the i-th layer of a new
+// one. That order decides between layers whose sketches are equally similar, or not known. A layer of about the same size
+// at the same position comes first, and then the others by their sizes. A layer that both images have comes last.
+func Candidates(old, next Image, i int) []Blob {
 	distance := func(b Blob) float64 {
-		d := math.Abs(math.Log2(float64(max(b.Size, 1)) / float64(max(next.Layers[i].Size, 1))))
-		if slices.Contains(next.Layers, b) {
-			d += 64
+		d := math.Abs(math.Log2(float64(b.Size) / float64(max(next.Layers[i].Size, 1))))
+		switch {
+		case slices.Contains(next.Layers, b):
+			return d + 64
+		case len(old.Layers) == len(next.Layers) && b == old.Layers[i] && d < 0.5:
+			return -1
 		}
 		return d
 	}
-	if len(old.Layers) == len(next.Layers) && distance(old.Layers[i]) < 0.5 {
-		return old.Layers[i]
-	}
-	candidates := old.Layers
-	if built := instructions(next, config)[i]; built != "" {
-		var same []Blob
-		for k, other := range instructions(old, config) {
-			if other == built {
-				same = append(same, old.Layers[k])
-			}
-		}
-		if same != nil {
-			candidates = same
-		}
-	}
-	return slices.MinFunc(candidates, func(a, b Blob) int { return cmp.Compare(distance(a), distance(b)) })
-}
-
-// instructions returns the instruction of each layer from an image's history. They are empty where that is not known.
-func instructions(m Image, config func(Blob) []byte) (all []string) {
-	var c struct {
-		History []struct {
-			CreatedBy string `json:"created_by"`
-			Empty     bool   `json:"empty_layer"`
-		}
-	}
-	_ = json.Unmarshal(config(m.Config), &c)
-	for _, h := range c.History {
-		if !h.Empty {
-			all = append(all, h.CreatedBy)
-		}
-	}
-	if len(all) != len(m.Layers) {
-		return make([]string, len(m.Layers))
-	}
-	return all
+	layers := slices.DeleteFunc(slices.Clone(old.Layers), func(b Blob) bool { return b.Size < LeastLayer/2 || b == next.Layers[i] })
+	slices.SortStableFunc(layers, func(a, b Blob) int { return cmp.Compare(distance(a), distance(b)) })
+	return layers
 }

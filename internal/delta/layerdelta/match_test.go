@@ -34,19 +34,36 @@ func TestImages(t *testing.T) {
 		"image": {image("")}, "index": {image("linux/arm/v7")}, "nested": {image("linux/amd64"), image("linux/arm/v7")},
 		"empty": nil, "absent": nil, "circle": nil, "broken": nil, "lost": nil,
 	} {
-		got, err := Images(root, getManifest)
+		got, err := Images(root, "", getManifest)
 		if diff := cmp.Diff(want, got); diff != "" || (err != nil) != (root == "broken" || root == "lost") {
 			t.Errorf("%s: %v\n%s", root, err, diff)
 		}
 	}
 }
 
+func TestImages_ReadsOnlyItsPlatform(t *testing.T) {
+	var index []string
+	for i := range 300 {
+		index = append(index, fmt.Sprintf(`{"digest":"%d","platform":{"os":"linux","architecture":"a%d"}}`, i, i))
+	}
+	reads := 0
+	images, err := Images("root", "linux/a299", func(digest string) ([]byte, error) {
+		if reads++; digest == "root" {
+			return []byte(`{"manifests":[` + strings.Join(index, ",") + `]}`), nil
+		}
+		return getManifest("image")
+	})
+	if err != nil || len(images) != 1 || reads != 2 {
+		t.Errorf("%v after %d reads: %v", images, reads, err)
+	}
+}
+
 func FuzzImages(f *testing.F) {
 	for _, content := range manifests {
-		f.Add([]byte(content), []byte(`{"history":[{"created_by":"RUN a"}]}`))
+		f.Add([]byte(content))
 	}
-	f.Fuzz(func(t *testing.T, manifest, config []byte) {
-		images, _ := Images("circle", func(digest string) ([]byte, error) {
+	f.Fuzz(func(t *testing.T, manifest []byte) {
+		images, _ := Images("circle", "", func(digest string) ([]byte, error) {
 			if digest == "circle" {
 				return manifest, nil
 			}
@@ -56,7 +73,7 @@ func FuzzImages(f *testing.F) {
 			t.Fatalf("%d images", len(images))
 		}
 		for _, next := range images {
-			Base(images[0], next, len(next.Layers)-1, func(Blob) []byte { return config })
+			Candidates(images[0], next, len(next.Layers)-1)
 		}
 	})
 }
@@ -69,37 +86,30 @@ func TestFits(t *testing.T) {
 	}
 }
 
-// imageOf reads layers as "DIGEST SIZE [INSTRUCTION]", with commas between them. The config's digest is its content.
+// imageOf reads layers as "DIGEST KILOBYTES", with commas between them.
 func imageOf(layers string) (m Image) {
-	history := `{"created_by":"ENV","empty_layer":true}`
 	for layer := range strings.SplitSeq(layers, ",") {
 		var b Blob
-		var instruction string
-		if n, _ := fmt.Sscan(layer, &b.Digest, &b.Size, &instruction); n == 3 {
-			history += fmt.Sprintf(`,{"created_by":%q}`, instruction)
-		}
-		m.Layers = append(m.Layers, b)
+		fmt.Sscan(layer, &b.Digest, &b.Size)
+		m.Layers = append(m.Layers, Blob{b.Digest, b.Size << 10})
 	}
-	m.Config.Digest = `{"history":[` + history + `]}`
 	return m
 }
 
-func TestBase(t *testing.T) {
+func TestCandidates(t *testing.T) {
 	for _, tt := range []struct{ name, old, next, want string }{ // the target is the last layer
-		{"same position", "a 100, b 120", "x 120, y 100", "b"},
-		{"same position, other size", "a 100, b 900", "x 900, y 100", "a"},
-		{"same instruction", "a 100 RUN, b 900 COPY", "x 5 ADD, y 100 RUN, z 100 COPY", "b"},
-		{"same instruction twice", "a 900 RUN, b 300 RUN, c 100 COPY", "x 100 RUN", "b"},
-		{"new instruction", "a 900 RUN, b 110 COPY", "x 100 ADD", "b"},
-		{"incomplete history", "a 900 RUN, b 110", "x 100 RUN", "b"},
-		{"kept layer comes last", "a 9000, b 100", "b 100, x 100", "a"},
-		{"only a kept layer", "a 100", "a 100, x 100", "a"},
-		{"odd sizes", "a 0, b -1", "x 0", "a"},
+		{"same position", "a 100, b 120", "x 120, y 100", "ba"},
+		{"same position, other size", "a 100, b 900", "x 900, y 100", "ab"},
+		{"another shape", "a 900, b 110", "x 100", "ba"},
+		{"a kept layer comes last", "a 9000, b 100", "b 100, x 100", "ab"},
+		{"small layers and the target", "a 0, b -1, c 1, x 100", "x 100", ""},
 	} {
-		next := imageOf(tt.next)
-		got := Base(imageOf(tt.old), next, len(next.Layers)-1, func(b Blob) []byte { return []byte(b.Digest) })
-		if got.Digest != tt.want {
-			t.Errorf("%s: got %s, want %s", tt.name, got.Digest, tt.want)
+		next, got := imageOf(tt.next), ""
+		for _, b := range Candidates(imageOf(tt.old), next, len(next.Layers)-1) {
+			got += b.Digest
+		}
+		if got != tt.want {
+			t.Errorf("%s: got %s, want %s", tt.name, got, tt.want)
 		}
 	}
 }

@@ -1,11 +1,48 @@
 package layerdelta
 
 import (
+	"bufio"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"sync/atomic"
+
+	"github.com/fanout-io/fanout/internal/delta/cores"
 )
+
+// File is a temporary file. Close removes it.
+type File interface {
+	io.WriteCloser
+	io.ReaderAt
+	Size() int64
+}
+
+func whole(f File) *io.SectionReader { return io.NewSectionReader(f, 0, f.Size()) }
+
+// files are temporary files that are removed together.
+type files []File
+
+// write adds a file, and fills it on a thread of low priority.
+func (fs *files) write(o Options, fill func(io.Writer) error) (File, error) {
+	f, err := o.Scratch()
+	if err != nil {
+		return nil, err
+	}
+	*fs = append(*fs, f)
+	w := bufio.NewWriterSize(f, bufferSize)
+	if err := cores.Run(func() error { return fill(w) }); err != nil {
+		return nil, err
+	}
+	return f, w.Flush()
+}
+
+func (fs files) close() (err error) {
+	for _, f := range fs {
+		err = errors.Join(err, f.Close())
+	}
+	return err
+}
 
 // ErrNoScratch means that the temporary files would exceed their limit, or fill the disk.
 var ErrNoScratch = errors.New("there is no space for the unpacked layer")

@@ -7,12 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"runtime"
 	"slices"
+	"sync"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
-	"github.com/fanout-io/fanout/internal/delta/recompress"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -27,15 +28,18 @@ type Job struct {
 	// Progress gets the part of the work that is done, from 0 to 1. Its calls do not overlap.
 	Progress func(done float64, text string)
 
-	old, next   *source
-	read, total int64 // bytes of the layers to download
+	old, next *source
+	sketches  map[layerdelta.Blob]layerdelta.Sketch
+
+	mu          sync.Mutex
+	read, total int64 // bytes of downloads: so far, and about all
 }
 
 // task is a layer that may get a delta.
 type task struct {
-	row  *view.SavingsLayer
-	base layerdelta.Blob
-	kept bool // the new image still has the base, so that is not an earlier version of this layer
+	row   *view.SavingsLayer
+	image layerdelta.Image
+	bases []layerdelta.Blob // the likeliest first
 }
 
 // Run compares two references.
@@ -62,6 +66,7 @@ func (j *Job) Run(ctx context.Context, old, next string) (doc view.Savings, err 
 			return doc, s.explain(err)
 		}
 	}
+	j.sketches = map[layerdelta.Blob]layerdelta.Sketch{}
 	doc, tasks := j.plan()
 	if len(doc.Images) == 0 {
 		return doc, fmt.Errorf("the images have no platform in common: the old one is for %s, and the new one for %s",
@@ -105,11 +110,11 @@ func (j *Job) plan() (doc view.Savings, tasks []task) {
 			doc.ChangedBytes += layer.Size
 			if layer.Size < layerdelta.LeastLayer {
 				row.Reason = view.NoDeltaSmall
-			} else if base := layerdelta.Base(j.old.images[at], next, i, j.config); base.Size == 0 {
+			} else if bases := layerdelta.Candidates(j.old.images[at], next, i); len(bases) == 0 {
 				row.Reason = view.NoDeltaBase
 			} else {
-				tasks = append(tasks, task{row, base, slices.Contains(next.Layers, base)})
-				j.total += base.Size + layer.Size
+				tasks = append(tasks, task{row, next, bases})
+				j.total += 4 * layer.Size // both layers are read for their sketches, and for the delta
 			}
 		}
 		doc.Images = append(doc.Images, view.SavingsImage{Platform: next.Platform, Layers: rows})
@@ -118,39 +123,52 @@ func (j *Job) plan() (doc view.Savings, tasks []task) {
 	return doc, tasks
 }
 
-func (j *Job) config(b layerdelta.Blob) []byte {
-	if content, ok := j.old.configs[b]; ok {
-		return content
+// mostSimilar returns the base that an agent chooses.
+func (j *Job) mostSimilar(ctx context.Context, target layerdelta.Blob, bases []layerdelta.Blob) layerdelta.Blob {
+	if len(bases) == 1 {
+		return bases[0]
 	}
-	return j.next.configs[b]
+	sketchOf := func(s *source, b layerdelta.Blob) layerdelta.Sketch {
+		if _, known := j.sketches[b]; !known {
+			j.sketches[b], _ = layerdelta.SketchOf(ctx, j.opener(ctx, s, b)) // making the delta reports an error
+		}
+		return j.sketches[b]
+	}
+	best, most := bases[0], 0.0
+	for _, b := range bases {
+		if share := sketchOf(j.next, target).In(sketchOf(j.old, b)); share > most {
+			best, most = b, share
+		}
+		if most > 0.95 {
+			break // spare the download of the others
+		}
+	}
+	return best
 }
 
 // measure makes the delta of a layer, within the default limits of an agent, and completes its row.
 func (j *Job) measure(ctx context.Context, t task) error {
-	row, start := t.row, j.read+t.base.Size
-	row.Base = t.base.Digest
+	row, target := t.row, layerdelta.Blob{Digest: t.row.Digest, Size: t.row.Bytes}
+	base := j.mostSimilar(ctx, target, t.bases)
+	row.Base = base.Digest
 	scratch := layerdelta.Scratch{Limit: int64(config.DefaultDeltaScratch)}
 	tar, err := scratch.File()
 	if err != nil {
 		return j.old.explain(err)
 	}
 	defer tar.Close()
-	base, err := j.open(ctx, j.old, t.base)
+	blob, err := j.opener(ctx, j.old, base)()
 	if err == nil {
-		err = layerdelta.Unpack(ctx, base, t.base.Digest, tar)
-		base.Close()
+		err = layerdelta.Unpack(ctx, blob, base.Digest, tar)
+		blob.Close()
 	}
 	if err != nil {
-		return j.old.explain(fmt.Errorf("layer %s: %w", digests.Short(t.base.Digest), err))
+		return j.old.explain(fmt.Errorf("layer %s: %w", digests.Short(base.Digest), err))
 	}
-	delta, err := layerdelta.Make(ctx, tar, func() (io.ReadCloser, error) {
-		j.read = start
-		return j.open(ctx, j.next, layerdelta.Blob{Digest: row.Digest, Size: row.Bytes})
-	}, layerdelta.Options{
-		Libraries: recompress.Available(), Workers: min(runtime.GOMAXPROCS(0), 4), Scratch: scratch.File,
+	delta, err := layerdelta.Make(ctx, tar, j.opener(ctx, j.next, target), layerdelta.Options{
+		Libraries: layerdelta.Libraries(), Workers: min(runtime.GOMAXPROCS(0), 4), Scratch: scratch.File,
 		Memory: int64(2 * config.LeastDeltaMemory),
 	})
-	j.read = start + row.Bytes
 	if errors.Is(err, layerdelta.ErrNoRecipe) {
 		row.Reason = view.NoDeltaCompression
 		return nil
@@ -161,7 +179,7 @@ func (j *Job) measure(ctx context.Context, t task) error {
 	switch {
 	case float64(delta.Size) < layerdelta.Worthwhile*float64(row.Bytes):
 		row.SentBytes, row.RebuildSeconds = delta.Size, delta.Rebuild.Seconds()
-	case t.kept:
+	case slices.Contains(t.image.Layers, base): // so that is no earlier version of this layer
 		row.Reason = view.NoDeltaBase
 	default:
 		row.Reason = view.NoDeltaDifferent
@@ -169,10 +187,12 @@ func (j *Job) measure(ctx context.Context, t task) error {
 	return delta.Close()
 }
 
-// open returns a layer, and reports the progress while it is read.
-func (j *Job) open(ctx context.Context, s *source, b layerdelta.Blob) (io.ReadCloser, error) {
-	r, err := s.client.OpenBlob(ctx, s.Repository, b.Digest, 0, b.Size)
-	return &counted{r, j, "layer " + digests.Short(b.Digest)}, err
+// opener opens a layer, and reports the progress while it is read.
+func (j *Job) opener(ctx context.Context, s *source, b layerdelta.Blob) layerdelta.Opener {
+	return func() (io.ReadCloser, error) {
+		r, err := s.client.OpenBlob(ctx, s.Repository, b.Digest, 0, b.Size)
+		return &counted{r, j, "layer " + digests.Short(b.Digest)}, err
+	}
 }
 
 type counted struct {
@@ -183,7 +203,9 @@ type counted struct {
 
 func (c *counted) Read(p []byte) (int, error) {
 	n, err := c.ReadCloser.Read(p)
+	c.j.mu.Lock()
+	defer c.j.mu.Unlock()
 	c.j.read += int64(n)
-	c.j.Progress(float64(c.j.read)/float64(c.j.total), c.text)
+	c.j.Progress(1-math.Exp(-2*float64(c.j.read)/float64(c.j.total)), c.text) // how often a layer is read is not known
 	return n, err
 }

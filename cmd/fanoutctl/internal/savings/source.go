@@ -21,15 +21,14 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// maxConfig bounds the configs that are read, as in an agent.
+// maxConfig bounds the configs that are read.
 const maxConfig = 1 << 20
 
 // source is an image or an index in a registry.
 type source struct {
 	pasted.Name
-	client  *registry.Client
-	images  []layerdelta.Image
-	configs map[layerdelta.Blob][]byte
+	client *registry.Client
+	images []layerdelta.Image
 }
 
 // parse reads a reference with the defaults of Docker.
@@ -49,7 +48,7 @@ func parse(text string) (*source, error) {
 	if n.Tag == "" && n.Digest == "" {
 		n.Tag = "latest"
 	}
-	return &source{Name: n, configs: map[layerdelta.Blob][]byte{}}, nil
+	return &source{Name: n}, nil
 }
 
 func (s *source) String() string { return pasted.Join(s.Host+"/"+s.Repository, s.Tag, s.Digest) }
@@ -80,7 +79,7 @@ func (s *source) connect(ctx context.Context, j *Job) (m registry.Manifest, err 
 
 func isUntrusted(err error) bool { return errors.As(err, new(*tls.CertificateVerificationError)) }
 
-// load reads the images of the selected platforms, with their configs.
+// load reads the images of the selected platforms.
 func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSelector) error {
 	root, err := s.connect(ctx, j)
 	if err != nil {
@@ -102,18 +101,17 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 	if err != nil {
 		return err
 	}
-	all, err := layerdelta.Images(root.Digest, func(digest string) ([]byte, error) { return manifests[digest], nil })
+	all, err := layerdelta.Images(root.Digest, "", func(digest string) ([]byte, error) { return manifests[digest], nil })
 	for _, m := range all {
 		if m.Platform == "unknown/unknown" { // an attestation
 			continue
 		}
-		if err := s.loadConfig(ctx, m.Config); err != nil {
-			return err
+		if m.Platform == "" { // or it would be compared with all images of an index
+			if m.Platform, err = s.platformOf(ctx, m.Config); err != nil {
+				return err
+			}
 		}
-		// Without the platform of a single image, it would be compared with all images of an index.
-		var c struct{ OS, Architecture, Variant string }
-		_ = json.Unmarshal(s.configs[m.Config], &c)
-		if p, err := registry.ParsePlatforms([]string{cmp.Or(m.Platform, path.Join(c.OS, c.Architecture, c.Variant))}); err == nil {
+		if p, err := registry.ParsePlatforms([]string{m.Platform}); err == nil {
 			m.Platform = p.String()
 		}
 		s.images = append(s.images, m)
@@ -124,17 +122,17 @@ func (s *source) load(ctx context.Context, j *Job, platforms registry.PlatformSe
 	return err
 }
 
-func (s *source) loadConfig(ctx context.Context, b layerdelta.Blob) error {
-	if b.Size > maxConfig {
-		return nil
-	}
-	r, err := s.client.OpenBlob(ctx, s.Repository, b.Digest, 0, b.Size)
+// platformOf returns the platform that a config names, if it does.
+func (s *source) platformOf(ctx context.Context, config layerdelta.Blob) (string, error) {
+	r, err := s.client.OpenBlob(ctx, s.Repository, config.Digest, 0, min(config.Size, maxConfig))
 	if err != nil {
-		return err
+		return "", err
 	}
 	defer r.Close()
-	s.configs[b], err = io.ReadAll(r)
-	return err
+	content, err := io.ReadAll(r)
+	var c struct{ OS, Architecture, Variant string }
+	_ = json.Unmarshal(content, &c)
+	return path.Join(c.OS, c.Architecture, c.Variant), err
 }
 
 // explain adds the reference and a hint to an error.

@@ -104,7 +104,7 @@ func (j *Job) read(m *seedv1.ImportSeedResponse) ([]byte, error) {
 		return nil, unreadable(err)
 	case !fi.Mode().IsRegular():
 		return nil, errors.New("it is not a regular file")
-	case fi.Size() != m.GetBlob().GetSize():
+	case fi.Size() != m.GetBlob().GetSize() && m.GetBlob().GetSize() > 0: // else the agent may not know it
 		return nil, fmt.Errorf("the file has %d bytes instead of %d", fi.Size(), m.GetBlob().GetSize())
 	}
 	f, err := j.disk.Open(name)

@@ -23,6 +23,63 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// DeltaStep is what a blob waits for that is to be rebuilt from a delta.
+type DeltaStep int32
+
+const (
+	// DELTA_STEP_UNSPECIFIED means that it waits for none of these.
+	DeltaStep_DELTA_STEP_UNSPECIFIED DeltaStep = 0
+	// DELTA_STEP_BASE is the search for a base, or the wait for a similar layer that is still arriving.
+	DeltaStep_DELTA_STEP_BASE DeltaStep = 1
+	// DELTA_STEP_MAKE means that a site above is making the delta.
+	DeltaStep_DELTA_STEP_MAKE DeltaStep = 2
+	// DELTA_STEP_REBUILD means that the delta has arrived, and is being applied.
+	DeltaStep_DELTA_STEP_REBUILD DeltaStep = 3
+)
+
+// Enum value maps for DeltaStep.
+var (
+	DeltaStep_name = map[int32]string{
+		0: "DELTA_STEP_UNSPECIFIED",
+		1: "DELTA_STEP_BASE",
+		2: "DELTA_STEP_MAKE",
+		3: "DELTA_STEP_REBUILD",
+	}
+	DeltaStep_value = map[string]int32{
+		"DELTA_STEP_UNSPECIFIED": 0,
+		"DELTA_STEP_BASE":        1,
+		"DELTA_STEP_MAKE":        2,
+		"DELTA_STEP_REBUILD":     3,
+	}
+)
+
+func (x DeltaStep) Enum() *DeltaStep {
+	p := new(DeltaStep)
+	*p = x
+	return p
+}
+
+func (x DeltaStep) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DeltaStep) Descriptor() protoreflect.EnumDescriptor {
+	return file_fanout_transfer_v1_transfer_proto_enumTypes[0].Descriptor()
+}
+
+func (DeltaStep) Type() protoreflect.EnumType {
+	return &file_fanout_transfer_v1_transfer_proto_enumTypes[0]
+}
+
+func (x DeltaStep) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DeltaStep.Descriptor instead.
+func (DeltaStep) EnumDescriptor() ([]byte, []int) {
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{0}
+}
+
 // Priority is a class of work. Content of a higher class crosses a link first.
 type Priority int32
 
@@ -68,11 +125,11 @@ func (x Priority) String() string {
 }
 
 func (Priority) Descriptor() protoreflect.EnumDescriptor {
-	return file_fanout_transfer_v1_transfer_proto_enumTypes[0].Descriptor()
+	return file_fanout_transfer_v1_transfer_proto_enumTypes[1].Descriptor()
 }
 
 func (Priority) Type() protoreflect.EnumType {
-	return &file_fanout_transfer_v1_transfer_proto_enumTypes[0]
+	return &file_fanout_transfer_v1_transfer_proto_enumTypes[1]
 }
 
 func (x Priority) Number() protoreflect.EnumNumber {
@@ -81,7 +138,7 @@ func (x Priority) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Priority.Descriptor instead.
 func (Priority) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{0}
+	return file_fanout_transfer_v1_transfer_proto_rawDescGZIP(), []int{1}
 }
 
 // Purpose identifies the record for which content is requested. It determines what the caller may read, and
@@ -164,7 +221,10 @@ type Caller struct {
 	// group is the group of the calling site.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// site is the name of the calling site.
-	Site          string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
+	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
+	// checks_bases means that the site forwards a request for a delta only if its sender may read the base. An older agent
+	// forwards fields that it does not know, so its requests must not name another repository.
+	ChecksBases   bool `protobuf:"varint,3,opt,name=checks_bases,json=checksBases,proto3" json:"checks_bases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -211,6 +271,13 @@ func (x *Caller) GetSite() string {
 		return x.Site
 	}
 	return ""
+}
+
+func (x *Caller) GetChecksBases() bool {
+	if x != nil {
+		return x.ChecksBases
+	}
+	return false
 }
 
 // FetchRequest requests a range of a blob.
@@ -372,7 +439,7 @@ func (x *FetchRequest) GetId() uint64 {
 	return 0
 }
 
-// Delta names a delta between two blobs of one repository.
+// Delta names a delta between two blobs.
 type Delta struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// base is the digest of the blob that the caller has.
@@ -381,8 +448,13 @@ type Delta struct {
 	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
 	// target_size is its size in bytes.
 	TargetSize int64 `protobuf:"varint,3,opt,name=target_size,json=targetSize,proto3" json:"target_size,omitempty"`
-	// libraries has a bit for each compression library whose known vectors the caller has reproduced.
-	Libraries     uint64 `protobuf:"varint,4,opt,name=libraries,proto3" json:"libraries,omitempty"`
+	// libraries has a bit for each compression library whose known vectors the caller has reproduced, and one for each
+	// later version of the format that it knows.
+	Libraries uint64 `protobuf:"varint,4,opt,name=libraries,proto3" json:"libraries,omitempty"`
+	// base_repository is the repository of the base. Empty: that of the target.
+	BaseRepository string `protobuf:"bytes,5,opt,name=base_repository,json=baseRepository,proto3" json:"base_repository,omitempty"`
+	// base_root is the digest of an image in that repository that has the base. It may be empty.
+	BaseRoot      string `protobuf:"bytes,6,opt,name=base_root,json=baseRoot,proto3" json:"base_root,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -443,6 +515,20 @@ func (x *Delta) GetLibraries() uint64 {
 		return x.Libraries
 	}
 	return 0
+}
+
+func (x *Delta) GetBaseRepository() string {
+	if x != nil {
+		return x.BaseRepository
+	}
+	return ""
+}
+
+func (x *Delta) GetBaseRoot() string {
+	if x != nil {
+		return x.BaseRoot
+	}
+	return ""
 }
 
 // OfferDeltaRequest asks for a delta.
@@ -539,8 +625,12 @@ type OfferDeltaResponse struct {
 	WaitSeconds float64 `protobuf:"fixed64,3,opt,name=wait_seconds,json=waitSeconds,proto3" json:"wait_seconds,omitempty"`
 	// rebuild_seconds is how long one ordinary core needs to rebuild the target.
 	RebuildSeconds float64 `protobuf:"fixed64,4,opt,name=rebuild_seconds,json=rebuildSeconds,proto3" json:"rebuild_seconds,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// shared means that several groups are expected to use the delta.
+	Shared bool `protobuf:"varint,5,opt,name=shared,proto3" json:"shared,omitempty"`
+	// sketch is a sample of the target's content, by which the caller chooses a base.
+	Sketch        []byte `protobuf:"bytes,6,opt,name=sketch,proto3" json:"sketch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OfferDeltaResponse) Reset() {
@@ -599,6 +689,20 @@ func (x *OfferDeltaResponse) GetRebuildSeconds() float64 {
 		return x.RebuildSeconds
 	}
 	return 0
+}
+
+func (x *OfferDeltaResponse) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
+}
+
+func (x *OfferDeltaResponse) GetSketch() []byte {
+	if x != nil {
+		return x.Sketch
+	}
+	return nil
 }
 
 // FetchResponse contains the next bytes of the blob.
@@ -1248,10 +1352,11 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"repository\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x12\n" +
-	"\x04root\x18\x04 \x01(\tR\x04root\"2\n" +
+	"\x04root\x18\x04 \x01(\tR\x04root\"U\n" +
 	"\x06Caller\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04site\x18\x02 \x01(\tR\x04site\"\xc8\x03\n" +
+	"\x04site\x18\x02 \x01(\tR\x04site\x12!\n" +
+	"\fchecks_bases\x18\x03 \x01(\bR\vchecksBases\"\xc8\x03\n" +
 	"\fFetchRequest\x122\n" +
 	"\x06caller\x18\x01 \x01(\v2\x1a.fanout.transfer.v1.CallerR\x06caller\x125\n" +
 	"\apurpose\x18\x02 \x01(\v2\x1b.fanout.transfer.v1.PurposeR\apurpose\x12\x16\n" +
@@ -1266,24 +1371,28 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	" \x01(\x0e2\x1c.fanout.transfer.v1.PriorityR\bpriority\x12\x12\n" +
 	"\x04left\x18\v \x01(\x03R\x04left\x12/\n" +
 	"\x05delta\x18\f \x01(\v2\x19.fanout.transfer.v1.DeltaR\x05delta\x12\x0e\n" +
-	"\x02id\x18\r \x01(\x04R\x02id\"r\n" +
+	"\x02id\x18\r \x01(\x04R\x02id\"\xb8\x01\n" +
 	"\x05Delta\x12\x12\n" +
 	"\x04base\x18\x01 \x01(\tR\x04base\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x1f\n" +
 	"\vtarget_size\x18\x03 \x01(\x03R\n" +
 	"targetSize\x12\x1c\n" +
-	"\tlibraries\x18\x04 \x01(\x04R\tlibraries\"\xfd\x01\n" +
+	"\tlibraries\x18\x04 \x01(\x04R\tlibraries\x12'\n" +
+	"\x0fbase_repository\x18\x05 \x01(\tR\x0ebaseRepository\x12\x1b\n" +
+	"\tbase_root\x18\x06 \x01(\tR\bbaseRoot\"\xfd\x01\n" +
 	"\x11OfferDeltaRequest\x122\n" +
 	"\x06caller\x18\x01 \x01(\v2\x1a.fanout.transfer.v1.CallerR\x06caller\x125\n" +
 	"\apurpose\x18\x02 \x01(\v2\x1b.fanout.transfer.v1.PurposeR\apurpose\x12/\n" +
 	"\x05delta\x18\x03 \x01(\v2\x19.fanout.transfer.v1.DeltaR\x05delta\x12\x12\n" +
 	"\x04make\x18\x04 \x01(\bR\x04make\x128\n" +
-	"\bpriority\x18\x05 \x01(\x0e2\x1c.fanout.transfer.v1.PriorityR\bpriority\"\x8c\x01\n" +
+	"\bpriority\x18\x05 \x01(\x0e2\x1c.fanout.transfer.v1.PriorityR\bpriority\"\xbc\x01\n" +
 	"\x12OfferDeltaResponse\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12!\n" +
 	"\fwait_seconds\x18\x03 \x01(\x01R\vwaitSeconds\x12'\n" +
-	"\x0frebuild_seconds\x18\x04 \x01(\x01R\x0erebuildSeconds\"m\n" +
+	"\x0frebuild_seconds\x18\x04 \x01(\x01R\x0erebuildSeconds\x12\x16\n" +
+	"\x06shared\x18\x05 \x01(\bR\x06shared\x12\x16\n" +
+	"\x06sketch\x18\x06 \x01(\fR\x06sketch\"m\n" +
 	"\rFetchResponse\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x16\n" +
@@ -1329,7 +1438,12 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x10\n" +
 	"\x03fix\x18\x02 \x01(\tR\x03fix\x12\x18\n" +
 	"\aseconds\x18\x03 \x01(\x01R\aseconds\x12\x1a\n" +
-	"\bimported\x18\x04 \x01(\x01R\bimported*x\n" +
+	"\bimported\x18\x04 \x01(\x01R\bimported*i\n" +
+	"\tDeltaStep\x12\x1a\n" +
+	"\x16DELTA_STEP_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fDELTA_STEP_BASE\x10\x01\x12\x13\n" +
+	"\x0fDELTA_STEP_MAKE\x10\x02\x12\x16\n" +
+	"\x12DELTA_STEP_REBUILD\x10\x03*x\n" +
 	"\bPriority\x12\x18\n" +
 	"\x14PRIORITY_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10PRIORITY_BACKLOG\x10\x01\x12\x11\n" +
@@ -1356,54 +1470,55 @@ func file_fanout_transfer_v1_transfer_proto_rawDescGZIP() []byte {
 	return file_fanout_transfer_v1_transfer_proto_rawDescData
 }
 
-var file_fanout_transfer_v1_transfer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_fanout_transfer_v1_transfer_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_fanout_transfer_v1_transfer_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_fanout_transfer_v1_transfer_proto_goTypes = []any{
-	(Priority)(0),                   // 0: fanout.transfer.v1.Priority
-	(*Purpose)(nil),                 // 1: fanout.transfer.v1.Purpose
-	(*Caller)(nil),                  // 2: fanout.transfer.v1.Caller
-	(*FetchRequest)(nil),            // 3: fanout.transfer.v1.FetchRequest
-	(*Delta)(nil),                   // 4: fanout.transfer.v1.Delta
-	(*OfferDeltaRequest)(nil),       // 5: fanout.transfer.v1.OfferDeltaRequest
-	(*OfferDeltaResponse)(nil),      // 6: fanout.transfer.v1.OfferDeltaResponse
-	(*FetchResponse)(nil),           // 7: fanout.transfer.v1.FetchResponse
-	(*FindMissingRequest)(nil),      // 8: fanout.transfer.v1.FindMissingRequest
-	(*FindMissingResponse)(nil),     // 9: fanout.transfer.v1.FindMissingResponse
-	(*ManifestsRequest)(nil),        // 10: fanout.transfer.v1.ManifestsRequest
-	(*ManifestsResponse)(nil),       // 11: fanout.transfer.v1.ManifestsResponse
-	(*DescribeProjectRequest)(nil),  // 12: fanout.transfer.v1.DescribeProjectRequest
-	(*DescribeProjectResponse)(nil), // 13: fanout.transfer.v1.DescribeProjectResponse
-	(*Manifest)(nil),                // 14: fanout.transfer.v1.Manifest
-	(*OlderVersion)(nil),            // 15: fanout.transfer.v1.OlderVersion
-	(*Stop)(nil),                    // 16: fanout.transfer.v1.Stop
-	nil,                             // 17: fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
+	(DeltaStep)(0),                  // 0: fanout.transfer.v1.DeltaStep
+	(Priority)(0),                   // 1: fanout.transfer.v1.Priority
+	(*Purpose)(nil),                 // 2: fanout.transfer.v1.Purpose
+	(*Caller)(nil),                  // 3: fanout.transfer.v1.Caller
+	(*FetchRequest)(nil),            // 4: fanout.transfer.v1.FetchRequest
+	(*Delta)(nil),                   // 5: fanout.transfer.v1.Delta
+	(*OfferDeltaRequest)(nil),       // 6: fanout.transfer.v1.OfferDeltaRequest
+	(*OfferDeltaResponse)(nil),      // 7: fanout.transfer.v1.OfferDeltaResponse
+	(*FetchResponse)(nil),           // 8: fanout.transfer.v1.FetchResponse
+	(*FindMissingRequest)(nil),      // 9: fanout.transfer.v1.FindMissingRequest
+	(*FindMissingResponse)(nil),     // 10: fanout.transfer.v1.FindMissingResponse
+	(*ManifestsRequest)(nil),        // 11: fanout.transfer.v1.ManifestsRequest
+	(*ManifestsResponse)(nil),       // 12: fanout.transfer.v1.ManifestsResponse
+	(*DescribeProjectRequest)(nil),  // 13: fanout.transfer.v1.DescribeProjectRequest
+	(*DescribeProjectResponse)(nil), // 14: fanout.transfer.v1.DescribeProjectResponse
+	(*Manifest)(nil),                // 15: fanout.transfer.v1.Manifest
+	(*OlderVersion)(nil),            // 16: fanout.transfer.v1.OlderVersion
+	(*Stop)(nil),                    // 17: fanout.transfer.v1.Stop
+	nil,                             // 18: fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
 }
 var file_fanout_transfer_v1_transfer_proto_depIdxs = []int32{
-	2,  // 0: fanout.transfer.v1.FetchRequest.caller:type_name -> fanout.transfer.v1.Caller
-	1,  // 1: fanout.transfer.v1.FetchRequest.purpose:type_name -> fanout.transfer.v1.Purpose
-	0,  // 2: fanout.transfer.v1.FetchRequest.priority:type_name -> fanout.transfer.v1.Priority
-	4,  // 3: fanout.transfer.v1.FetchRequest.delta:type_name -> fanout.transfer.v1.Delta
-	2,  // 4: fanout.transfer.v1.OfferDeltaRequest.caller:type_name -> fanout.transfer.v1.Caller
-	1,  // 5: fanout.transfer.v1.OfferDeltaRequest.purpose:type_name -> fanout.transfer.v1.Purpose
-	4,  // 6: fanout.transfer.v1.OfferDeltaRequest.delta:type_name -> fanout.transfer.v1.Delta
-	0,  // 7: fanout.transfer.v1.OfferDeltaRequest.priority:type_name -> fanout.transfer.v1.Priority
-	2,  // 8: fanout.transfer.v1.FindMissingRequest.caller:type_name -> fanout.transfer.v1.Caller
-	1,  // 9: fanout.transfer.v1.FindMissingRequest.purpose:type_name -> fanout.transfer.v1.Purpose
-	2,  // 10: fanout.transfer.v1.ManifestsRequest.caller:type_name -> fanout.transfer.v1.Caller
-	1,  // 11: fanout.transfer.v1.ManifestsRequest.purpose:type_name -> fanout.transfer.v1.Purpose
-	14, // 12: fanout.transfer.v1.ManifestsResponse.manifest:type_name -> fanout.transfer.v1.Manifest
-	2,  // 13: fanout.transfer.v1.DescribeProjectRequest.caller:type_name -> fanout.transfer.v1.Caller
-	17, // 14: fanout.transfer.v1.DescribeProjectResponse.metadata:type_name -> fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
-	3,  // 15: fanout.transfer.v1.TransferService.Fetch:input_type -> fanout.transfer.v1.FetchRequest
-	8,  // 16: fanout.transfer.v1.TransferService.FindMissing:input_type -> fanout.transfer.v1.FindMissingRequest
-	10, // 17: fanout.transfer.v1.TransferService.Manifests:input_type -> fanout.transfer.v1.ManifestsRequest
-	12, // 18: fanout.transfer.v1.TransferService.DescribeProject:input_type -> fanout.transfer.v1.DescribeProjectRequest
-	5,  // 19: fanout.transfer.v1.TransferService.OfferDelta:input_type -> fanout.transfer.v1.OfferDeltaRequest
-	7,  // 20: fanout.transfer.v1.TransferService.Fetch:output_type -> fanout.transfer.v1.FetchResponse
-	9,  // 21: fanout.transfer.v1.TransferService.FindMissing:output_type -> fanout.transfer.v1.FindMissingResponse
-	11, // 22: fanout.transfer.v1.TransferService.Manifests:output_type -> fanout.transfer.v1.ManifestsResponse
-	13, // 23: fanout.transfer.v1.TransferService.DescribeProject:output_type -> fanout.transfer.v1.DescribeProjectResponse
-	6,  // 24: fanout.transfer.v1.TransferService.OfferDelta:output_type -> fanout.transfer.v1.OfferDeltaResponse
+	3,  // 0: fanout.transfer.v1.FetchRequest.caller:type_name -> fanout.transfer.v1.Caller
+	2,  // 1: fanout.transfer.v1.FetchRequest.purpose:type_name -> fanout.transfer.v1.Purpose
+	1,  // 2: fanout.transfer.v1.FetchRequest.priority:type_name -> fanout.transfer.v1.Priority
+	5,  // 3: fanout.transfer.v1.FetchRequest.delta:type_name -> fanout.transfer.v1.Delta
+	3,  // 4: fanout.transfer.v1.OfferDeltaRequest.caller:type_name -> fanout.transfer.v1.Caller
+	2,  // 5: fanout.transfer.v1.OfferDeltaRequest.purpose:type_name -> fanout.transfer.v1.Purpose
+	5,  // 6: fanout.transfer.v1.OfferDeltaRequest.delta:type_name -> fanout.transfer.v1.Delta
+	1,  // 7: fanout.transfer.v1.OfferDeltaRequest.priority:type_name -> fanout.transfer.v1.Priority
+	3,  // 8: fanout.transfer.v1.FindMissingRequest.caller:type_name -> fanout.transfer.v1.Caller
+	2,  // 9: fanout.transfer.v1.FindMissingRequest.purpose:type_name -> fanout.transfer.v1.Purpose
+	3,  // 10: fanout.transfer.v1.ManifestsRequest.caller:type_name -> fanout.transfer.v1.Caller
+	2,  // 11: fanout.transfer.v1.ManifestsRequest.purpose:type_name -> fanout.transfer.v1.Purpose
+	15, // 12: fanout.transfer.v1.ManifestsResponse.manifest:type_name -> fanout.transfer.v1.Manifest
+	3,  // 13: fanout.transfer.v1.DescribeProjectRequest.caller:type_name -> fanout.transfer.v1.Caller
+	18, // 14: fanout.transfer.v1.DescribeProjectResponse.metadata:type_name -> fanout.transfer.v1.DescribeProjectResponse.MetadataEntry
+	4,  // 15: fanout.transfer.v1.TransferService.Fetch:input_type -> fanout.transfer.v1.FetchRequest
+	9,  // 16: fanout.transfer.v1.TransferService.FindMissing:input_type -> fanout.transfer.v1.FindMissingRequest
+	11, // 17: fanout.transfer.v1.TransferService.Manifests:input_type -> fanout.transfer.v1.ManifestsRequest
+	13, // 18: fanout.transfer.v1.TransferService.DescribeProject:input_type -> fanout.transfer.v1.DescribeProjectRequest
+	6,  // 19: fanout.transfer.v1.TransferService.OfferDelta:input_type -> fanout.transfer.v1.OfferDeltaRequest
+	8,  // 20: fanout.transfer.v1.TransferService.Fetch:output_type -> fanout.transfer.v1.FetchResponse
+	10, // 21: fanout.transfer.v1.TransferService.FindMissing:output_type -> fanout.transfer.v1.FindMissingResponse
+	12, // 22: fanout.transfer.v1.TransferService.Manifests:output_type -> fanout.transfer.v1.ManifestsResponse
+	14, // 23: fanout.transfer.v1.TransferService.DescribeProject:output_type -> fanout.transfer.v1.DescribeProjectResponse
+	7,  // 24: fanout.transfer.v1.TransferService.OfferDelta:output_type -> fanout.transfer.v1.OfferDeltaResponse
 	20, // [20:25] is the sub-list for method output_type
 	15, // [15:20] is the sub-list for method input_type
 	15, // [15:15] is the sub-list for extension type_name
@@ -1421,7 +1536,7 @@ func file_fanout_transfer_v1_transfer_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_transfer_v1_transfer_proto_rawDesc), len(file_fanout_transfer_v1_transfer_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      2,
 			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,

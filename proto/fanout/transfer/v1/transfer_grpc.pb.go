@@ -48,8 +48,8 @@ type TransferServiceClient interface {
 	// DescribeProject returns how headquarters has set up the project of a repository in Harbor. NOT_FOUND: that
 	// is not known, for example because headquarters has another registry.
 	DescribeProject(ctx context.Context, in *DescribeProjectRequest, opts ...grpc.CallOption) (*DescribeProjectResponse, error)
-	// OfferDelta describes the delta that turns one blob of a repository into another. The first site on the way to
-	// headquarters that has both blobs makes it. NOT_FOUND: there is no delta from this base.
+	// OfferDelta describes the delta that turns one blob into another. The first site on the way to headquarters that has
+	// both blobs makes it. NOT_FOUND: there is no delta from this base. Without a base, it returns the sketch of the target.
 	OfferDelta(ctx context.Context, in *OfferDeltaRequest, opts ...grpc.CallOption) (*OfferDeltaResponse, error)
 }
 
@@ -149,8 +149,8 @@ type TransferServiceServer interface {
 	// DescribeProject returns how headquarters has set up the project of a repository in Harbor. NOT_FOUND: that
 	// is not known, for example because headquarters has another registry.
 	DescribeProject(context.Context, *DescribeProjectRequest) (*DescribeProjectResponse, error)
-	// OfferDelta describes the delta that turns one blob of a repository into another. The first site on the way to
-	// headquarters that has both blobs makes it. NOT_FOUND: there is no delta from this base.
+	// OfferDelta describes the delta that turns one blob into another. The first site on the way to headquarters that has
+	// both blobs makes it. NOT_FOUND: there is no delta from this base. Without a base, it returns the sketch of the target.
 	OfferDelta(context.Context, *OfferDeltaRequest) (*OfferDeltaResponse, error)
 	mustEmbedUnimplementedTransferServiceServer()
 }

@@ -3766,7 +3766,9 @@ type BlobProgress struct {
 	// rate is in bytes per second.
 	Rate int64 `protobuf:"varint,5,opt,name=rate,proto3" json:"rate,omitempty"`
 	// since is when the fetch started.
-	Since         *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
+	Since *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
+	// delta_step is set while the blob waits for the work on a delta.
+	DeltaStep     v11.DeltaStep `protobuf:"varint,7,opt,name=delta_step,json=deltaStep,proto3,enum=fanout.transfer.v1.DeltaStep" json:"delta_step,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3841,6 +3843,13 @@ func (x *BlobProgress) GetSince() *timestamppb.Timestamp {
 		return x.Since
 	}
 	return nil
+}
+
+func (x *BlobProgress) GetDeltaStep() v11.DeltaStep {
+	if x != nil {
+		return x.DeltaStep
+	}
+	return v11.DeltaStep(0)
 }
 
 // SettledRef is a ref that is no longer pending.
@@ -5294,14 +5303,16 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05error\x18\a \x01(\tR\x05error\x12\x1f\n" +
 	"\vexact_cause\x18\b \x01(\tR\n" +
 	"exactCause\x12\x1a\n" +
-	"\bpromotes\x18\t \x01(\bR\bpromotes\"\xac\x01\n" +
+	"\bpromotes\x18\t \x01(\bR\bpromotes\"\xea\x01\n" +
 	"\fBlobProgress\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x12\n" +
 	"\x04have\x18\x03 \x01(\x03R\x04have\x12\x16\n" +
 	"\x06source\x18\x04 \x01(\tR\x06source\x12\x12\n" +
 	"\x04rate\x18\x05 \x01(\x03R\x04rate\x120\n" +
-	"\x05since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"R\n" +
+	"\x05since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12<\n" +
+	"\n" +
+	"delta_step\x18\a \x01(\x0e2\x1d.fanout.transfer.v1.DeltaStepR\tdeltaStep\"R\n" +
 	"\n" +
 	"SettledRef\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x1e\n" +
@@ -5498,8 +5509,9 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*v1.GroupSite)(nil),          // 72: fanout.catalog.v1.GroupSite
 	(*v1.KeepRule)(nil),           // 73: fanout.catalog.v1.KeepRule
 	(*v1.RateOverride)(nil),       // 74: fanout.catalog.v1.RateOverride
-	(*v1.Member)(nil),             // 75: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 76: fanout.catalog.v1.Change
+	(v11.DeltaStep)(0),            // 75: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 76: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 77: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	38,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
@@ -5582,53 +5594,54 @@ var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	39,  // 77: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
 	37,  // 78: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
 	69,  // 79: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	75,  // 80: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	27,  // 81: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	42,  // 82: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	57,  // 83: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	44,  // 84: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	21,  // 85: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	21,  // 86: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	24,  // 87: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	25,  // 88: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	42,  // 89: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 90: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	76,  // 91: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	47,  // 92: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	60,  // 93: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	58,  // 94: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	59,  // 95: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	51,  // 96: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	48,  // 97: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	52,  // 98: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	75,  // 99: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	49,  // 100: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	53,  // 101: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	14,  // 102: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	41,  // 103: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	45,  // 104: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 105: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 106: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 107: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	48,  // 108: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 109: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 110: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 111: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 112: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	43,  // 113: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	46,  // 114: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 115: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 116: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 117: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	49,  // 118: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 119: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 120: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 121: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	112, // [112:122] is the sub-list for method output_type
-	102, // [102:112] is the sub-list for method input_type
-	102, // [102:102] is the sub-list for extension type_name
-	102, // [102:102] is the sub-list for extension extendee
-	0,   // [0:102] is the sub-list for field type_name
+	75,  // 80: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	76,  // 81: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	27,  // 82: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	42,  // 83: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	57,  // 84: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	44,  // 85: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	21,  // 86: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	21,  // 87: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	24,  // 88: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	25,  // 89: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	42,  // 90: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 91: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	77,  // 92: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	47,  // 93: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	60,  // 94: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	58,  // 95: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	59,  // 96: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	51,  // 97: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	48,  // 98: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	52,  // 99: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	76,  // 100: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	49,  // 101: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	53,  // 102: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	14,  // 103: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	41,  // 104: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	45,  // 105: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 106: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 107: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 108: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	48,  // 109: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 110: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 111: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 112: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 113: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	43,  // 114: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	46,  // 115: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 116: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 117: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 118: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	49,  // 119: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 120: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 121: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 122: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	113, // [113:123] is the sub-list for method output_type
+	103, // [103:113] is the sub-list for method input_type
+	103, // [103:103] is the sub-list for extension type_name
+	103, // [103:103] is the sub-list for extension extendee
+	0,   // [0:103] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }

@@ -31,10 +31,18 @@ type Backlog struct {
 	Refs    *refs.Table
 	Desired *desired.View
 	Store   *store.Store
+	// Spared returns how many of a blob's missing bytes a delta is expected to save.
+	Spared func(repo, digest string, size int64) int64
 
 	mu      sync.Mutex
 	classes []class
 	until   time.Time // when classes is out of date
+}
+
+// image is an image or a referrer of a pending ref.
+type image struct {
+	*registry.Descriptor
+	repository string
 }
 
 // class is the backlog of one priority.
@@ -62,7 +70,7 @@ func (b *Backlog) count(now time.Time) (out []*adminv1.LinkBacklog) {
 func (b *Backlog) recount() (classes []class, pending int) {
 	all, _ := b.Refs.PendingRefs()
 	snap := b.Desired.Catalog()
-	counts, images := map[transferv1.Priority]uint64{}, map[transferv1.Priority][]*registry.Descriptor{}
+	counts, images := map[transferv1.Priority]uint64{}, map[transferv1.Priority][]image{}
 	for p := range all {
 		pending++
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
@@ -74,7 +82,9 @@ func (b *Backlog) recount() (classes []class, pending int) {
 		priority, _ := b.Refs.Priority(ref)
 		counts[priority]++
 		for _, t := range content {
-			images[priority] = append(append(images[priority], t.Descriptor), t.Referrers...)
+			for _, root := range append([]*registry.Descriptor{t.Descriptor}, t.Referrers...) {
+				images[priority] = append(images[priority], image{root, ref.Repository})
+			}
 		}
 	}
 	seen := map[string]bool{}
@@ -88,9 +98,9 @@ func (b *Backlog) recount() (classes []class, pending int) {
 //
 // Digests are evenly distributed, so the first ones are a fair sample that changes little between two counts. A blob
 // that only one image of the sample has is taken to be its own, and the other images have as much of their own.
-func (b *Backlog) lacking(images []*registry.Descriptor, seen map[string]bool) int64 {
-	slices.SortFunc(images, func(x, y *registry.Descriptor) int { return strings.Compare(x.GetDigest(), y.GetDigest()) })
-	images = slices.CompactFunc(images, func(x, y *registry.Descriptor) bool { return x.GetDigest() == y.GetDigest() })
+func (b *Backlog) lacking(images []image, seen map[string]bool) int64 {
+	slices.SortFunc(images, func(x, y image) int { return strings.Compare(x.GetDigest(), y.GetDigest()) })
+	images = slices.CompactFunc(images, func(x, y image) bool { return x.GetDigest() == y.GetDigest() })
 	cached := func(_ context.Context, digest string) (registry.Manifest, error) {
 		m, err := b.Store.Manifest(digest)
 		return registry.Manifest(m), err
@@ -98,7 +108,7 @@ func (b *Backlog) lacking(images []*registry.Descriptor, seen map[string]bool) i
 	var bytes, ownBytes, read int64
 	own := map[string]int64{}
 	for _, image := range images[:min(len(images), sampleImages)] {
-		closure, err := b.Desired.Platforms.Survey(context.Background(), cached, image)
+		closure, err := b.Desired.Platforms.Survey(context.Background(), cached, image.Descriptor)
 		if err != nil {
 			continue // its manifests are not here yet, so it is estimated
 		}
@@ -107,7 +117,7 @@ func (b *Backlog) lacking(images []*registry.Descriptor, seen map[string]bool) i
 			if digest := blob.GetDigest(); seen[digest] {
 				delete(own, digest)
 			} else {
-				seen[digest], own[digest] = true, b.left(blob)
+				seen[digest], own[digest] = true, b.left(image.repository, blob)
 				bytes += own[digest]
 			}
 		}
@@ -118,11 +128,11 @@ func (b *Backlog) lacking(images []*registry.Descriptor, seen map[string]bool) i
 	return bytes + ownBytes/max(read, 1)*(int64(len(images))-read)
 }
 
-// left returns the bytes of a blob that are neither in the registry nor in the spool.
-func (b *Backlog) left(blob *registry.Descriptor) int64 {
+// left returns the bytes of a blob that are neither in the registry nor in the spool, and that no delta will save.
+func (b *Backlog) left(repo string, blob *registry.Descriptor) int64 {
 	if repos, _ := b.Store.BlobRepositories(blob.GetDigest()); len(repos) > 0 {
 		return 0
 	}
 	status, _ := b.Store.Spool().Stat(blob.GetDigest()) // zero if it is not there
-	return max(blob.GetSize()-status.Received, 0)
+	return max(blob.GetSize()-status.Received-b.Spared(repo, blob.GetDigest(), blob.GetSize()), 0)
 }

@@ -43,6 +43,7 @@ type Site struct {
 	Limits func() (download, upload int64)
 	// Capacity returns the bytes per second at which the link was last seen full, or 0.
 	Capacity func() int64
+	Measured *Capacity
 	Logger   *slog.Logger
 
 	shared answers
@@ -54,6 +55,9 @@ func (s *Site) Run(ctx context.Context) {
 		alive = wait.Sleep(ctx, time.Minute)
 		if now := s.Env.Now(); s.Node.Replayed() {
 			s.Meter.noteLimit(now, s.limit().rates().At(now))
+		}
+		if err := s.Measured.save(); err != nil {
+			s.Logger.Debug("the rate of the link was not stored", "error", err) // the byte counts report a disk that fails
 		}
 		if alive && minutes%saveMinutes != 0 {
 			continue

@@ -61,6 +61,7 @@ type delivery struct {
 
 	unlisted   unlistedReferrers
 	bytesLeft  atomic.Int64 // still to be fetched
+	spared     atomic.Int64 // of those, by deltas
 	unheld     atomic.Int64 // bytes that it has uploaded: see holdArrived
 	wrote      atomic.Bool  // something was sent to the registry, even if it was refused
 	askedPeers atomic.Bool  // a manifest was requested from other sites
@@ -151,12 +152,18 @@ func (d *delivery) runPlan(ctx context.Context) error {
 			return err
 		}
 	}
+	d.spared.Store(d.sparedIn(plan))
 	if d.setBytesLeft(plan.BytesToFetch); plan.BytesToFetch > 0 {
 		if err := cmp.Or(d.checkWritable(ctx), d.checkSpace(plan.BytesToFetch)); err != nil {
 			return err
 		}
 		_ = d.acquire(plan.BytesToFetch) // other sources may take long, too, but only the link insists on a permit
-		defer d.holdMeanwhile(ctx)()
+		defer repeat(ctx, holdEvery, func() { d.holdArrived(ctx) })()
+		defer repeat(ctx, sparedEvery, func() {
+			if n := d.sparedIn(plan); d.spared.Swap(n) != n {
+				d.setBytesLeft(d.bytesLeft.Load())
+			}
+		})()
 	}
 	for _, stage := range plan.Stages {
 		if err := d.runStage(ctx, stage); err != nil {
@@ -250,11 +257,6 @@ func (d *delivery) countPresent() error {
 	}
 	d.site.Counts.Saved.WithLabelValues(telemetry.SavedPresent).Add(float64(d.present))
 	return nil
-}
-
-func (d *delivery) setBytesLeft(n int64) {
-	d.bytesLeft.Store(n)
-	d.site.Refs.SetBytesLeft(d.ref, n)
 }
 
 func (d *delivery) step(ctx context.Context, s reconcile.Step) error {

@@ -3,10 +3,8 @@ package deliver
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -47,16 +45,4 @@ func (d *delivery) holdAfter(ctx context.Context, err error) {
 	if err != nil && ctx.Err() == nil && !(errors.As(err, new(*registry.Error)) && local.IsTemporary(err)) {
 		d.holdArrived(ctx)
 	}
-}
-
-// holdMeanwhile calls holdArrived from time to time, until stop is called.
-func (d *delivery) holdMeanwhile(ctx context.Context) (stop func()) {
-	ticking, cancel := context.WithCancel(ctx)
-	var holding sync.WaitGroup
-	holding.Go(func() {
-		for wait.Sleep(ticking, holdEvery) {
-			d.holdArrived(ctx)
-		}
-	})
-	return func() { cancel(); holding.Wait() }
 }

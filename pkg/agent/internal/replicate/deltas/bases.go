@@ -1,122 +1,79 @@
 package deltas
 
 import (
+	"cmp"
 	"context"
-	"io"
 	"slices"
-	"time"
 
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
-	"github.com/fanout-io/fanout/internal/delta/layerdelta"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 const (
-	// At most maxBases layers are tried, from at most maxImages images.
-	maxBases, maxImages = 3, 8
-	// maxConfig bounds the configs that are read, and configWait how long the one of the new image may take.
-	maxConfig  = 1 << 20
-	configWait = 3 * time.Second
+	// maxSketched bounds the layers that one search reads to make their sketches. It reads no more once it has found
+	// one that is goodEnough.
+	maxSketched, goodEnough = 8, 0.8
+	// maxCandidates bounds the layers that one search returns, and maxLookups those that it looks up in the store.
+	maxCandidates, maxLookups = 16, 256
 )
 
-// bases returns the layers in this site's registry that are probably older versions of a blob, the best first.
-// until is the deadline for fetching the config of the new image.
-func (s *Site) bases(ctx context.Context, req transfer.Request, until time.Time) (found []layerdelta.Blob) {
-	repo, local := req.Repository, s.Content.Local
-	images, _ := layerdelta.Images(req.Root, func(digest string) ([]byte, error) {
-		m, _ := local.Store.Manifest(digest) // whoever asked for the blob has brought its manifest
-		return m.Content, nil
-	})
-	target := layerdelta.Blob{Digest: req.Digest, Size: req.Size}
-	at := slices.IndexFunc(images, func(m layerdelta.Image) bool { return slices.Contains(m.Layers, target) })
-	if at < 0 {
-		return nil
-	}
-	next := images[at]
-	for _, root := range s.localImages(req) {
-		olds, _ := layerdelta.Images(root, func(digest string) ([]byte, error) {
-			if has, err := local.Store.MayHold(repo, digest); !has {
-				return nil, err
-			}
-			m, err := local.ReadManifest(ctx, repo, digest)
-			return m.Content, err
-		})
-		for _, old := range olds {
-			if !old.Fits(next) {
-				continue
-			}
-			base := layerdelta.Base(old, next, slices.Index(next.Layers, target), func(config layerdelta.Blob) []byte {
-				return s.config(ctx, req, config, config == next.Config, until)
-			})
-			if base == target || slices.Contains(found, base) {
-				continue
-			}
-			if size, has := s.localSize(ctx, repo, base.Digest); has && size == base.Size && size > 0 {
-				if found = append(found, base); len(found) == maxBases {
-					return found
-				}
-			}
-		}
-	}
-	return found
+// candidate is a layer that may be the base of a delta.
+type candidate struct {
+	layer
+	similarity float64
 }
 
-// localImages returns the other images that this site has of a repository: those of the same tag, and then the newest first.
-func (s *Site) localImages(req transfer.Request) (roots []string) {
-	snap := s.Content.Desired.Catalog()
-	records := slices.DeleteFunc(slices.Collect(snap.Repository(req.Repository)), func(rec *catalogv1.Record) bool {
-		return catalog.Tombstone(rec) || catalog.SignedDigest(rec.GetTag()) != ""
-	})
-	slices.SortFunc(records, catalog.CompareAge)
-	if own, ok := snap.Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag}); ok {
-		records = append([]*catalogv1.Record{own}, records...)
+// candidates returns the layers that this site probably has or is fetching, the most similar to a blob first. Among
+// equals, the earlier layers of its repository come first. sketching bounds the time for sketches that are missing.
+func (s *Site) candidates(ctx, sketching context.Context, req transfer.Request) (list []candidate) {
+	target, best := layerOf(req), 0.0
+	target.Sketch = s.sketches.get(req.Digest)
+	for _, l := range s.earlierLayers(ctx, req) {
+		l.Sketch = s.sketches.get(l.Digest)
+		c := candidate{l, target.Sketch.In(l.Sketch)}
+		list, best = append(list, c), max(best, c.similarity)
 	}
-	for _, rec := range records {
-		var digests []string
-		for _, t := range slices.Backward(catalog.Content(rec)) {
-			digests = append(digests, t.Descriptor.GetDigest())
-		}
-		if st, err := s.Content.Refs.Stored(catalog.RefOf(rec)); err == nil && st.Base != "" {
-			digests = append(digests, st.Base)
-		}
-		for _, digest := range digests {
-			if digest == req.Root || slices.Contains(roots, digest) {
-				continue
-			}
-			if has, _ := s.Content.Local.Store.MayHold(req.Repository, digest); has {
-				if roots = append(roots, digest); len(roots) == maxImages {
-					return roots
-				}
-			}
+	for i, made := 0, 0; i < len(list) && made < maxSketched && best < goodEnough && target.Sketch != nil; i++ {
+		if c := &list[i]; c.Sketch == nil && s.localSize(sketching, c.layer) == c.Size {
+			c.Sketch, made = s.localSketch(sketching, c.layer), made+1
+			c.similarity = target.Sketch.In(c.Sketch)
+			best = max(best, c.similarity)
 		}
 	}
-	return roots
+	bySimilarity := func(a, b candidate) int { return cmp.Compare(b.similarity, a.similarity) }
+	others, own := s.sketches.like(target), len(list)
+	slices.SortStableFunc(others, bySimilarity)
+	for _, c := range others[:min(len(others), maxLookups)] {
+		listed := slices.ContainsFunc(list, func(other candidate) bool { return other.Digest == c.Digest })
+		if !listed && len(list) < own+maxCandidates/2 && s.mayHave(c.layer) {
+			list = append(list, c)
+		}
+	}
+	slices.SortStableFunc(list, bySimilarity)
+	return list[:min(len(list), maxCandidates)]
 }
 
-// config returns the content of a config, or nil. That of the new image may still be on its way.
-func (s *Site) config(ctx context.Context, req transfer.Request, b layerdelta.Blob, isNew bool, until time.Time) []byte {
-	if b.Size <= 0 || b.Size > maxConfig {
-		return nil
+// mayHave reports whether the store names a layer or its hold, or whether it is arriving. It asks no registry.
+func (s *Site) mayHave(l layer) bool {
+	has, _ := s.Content.Local.Store.HasBlob(l.Repository, l.Digest)
+	held, _ := s.Content.Local.Registry.HasHold(l.Repository, l.Root)
+	_, arriving := s.flightOf(l.Digest)
+	return has || held || arriving
+}
+
+func (s *Site) flightOf(digest string) (transfer.Progress, bool) {
+	for _, f := range s.Content.Fetcher.Active() {
+		if f.Digest == digest {
+			return f, true
+		}
 	}
-	content, err := s.head(ctx, req.Repository, b, maxConfig)
-	if err == nil || !isNew {
-		return content
+	return transfer.Progress{}, false
+}
+
+// deltaOf names the delta from a base to a blob.
+func deltaOf(base layer, req transfer.Request, libraries uint64) transfer.Delta {
+	d := transfer.Delta{Base: base.Digest, Target: req.Digest, TargetSize: req.Size, Libraries: libraries, BaseRoot: base.Root}
+	if base.Repository != req.Repository {
+		d.BaseRepository = base.Repository
 	}
-	ctx, cancel := context.WithDeadline(ctx, until)
-	defer cancel()
-	req.Digest, req.Size = b.Digest, b.Size
-	flight, err := s.Content.Fetcher.Fetch(ctx, req)
-	if err != nil {
-		return nil
-	}
-	defer flight.Release()
-	r, err := flight.Stream(ctx, 0)
-	if err != nil {
-		return nil
-	}
-	defer r.Close()
-	content, _ = io.ReadAll(r)
-	return content
+	return d
 }

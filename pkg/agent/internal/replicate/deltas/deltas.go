@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 const (
@@ -25,7 +26,7 @@ const (
 	maxWorkers = 4
 	// spareDisk is the space that temporary files must leave free on the disk of the agent's databases.
 	spareDisk = 1 << 30
-	// maxCached bounds the offers and the failures that are kept.
+	// maxCached bounds each of the maps of a Site.
 	maxCached = 4096
 )
 
@@ -40,13 +41,14 @@ type Deps struct {
 	Logger  *slog.Logger
 }
 
-// Site makes, forwards and applies the deltas of one site. It stores nothing: deltas are in the spool like other
+// Site makes, forwards and applies the deltas of one site. It stores only sketches: deltas are in the spool like other
 // content, and all else is found again after a restart.
 type Site struct {
 	Deps
 	scratch    layerdelta.Scratch
 	lanes      lanes
-	estimating chan struct{} // limits concurrent estimates
+	sketches   sketches
+	estimating chan struct{} // limits concurrent estimates and sketches
 	rebuilds   *prometheus.CounterVec
 	made       *prometheus.CounterVec
 
@@ -57,6 +59,11 @@ type Site struct {
 	mu     sync.Mutex
 	offers map[offerKey]*offer
 	failed map[string]time.Time // when the rebuild of a layer last failed, by its digest
+	// attempts are those that are running, by the digest of their layer.
+	attempts map[string]*attempt
+	costs    map[string]cost    // of the recent updates, by repository
+	askers   map[string]uint64  // the libraries of the groups below that have asked for deltas
+	ahead    []transfer.Request // images whose deltas are to be made; the first is being worked on
 }
 
 // New returns the deltas of a site. Close must follow.
@@ -70,6 +77,8 @@ func New(d Deps) (*Site, error) {
 	}
 	s := &Site{
 		Deps: d, estimating: make(chan struct{}, 2), offers: map[offerKey]*offer{}, failed: map[string]time.Time{},
+		attempts: map[string]*attempt{}, costs: map[string]cost{}, askers: map[string]uint64{},
+		sketches: sketches{store: d.Content.Local.Store.Store, logger: d.Logger},
 		rebuilds: counter("fanout_delta_layers_total", "Layers for which this site considered a delta, by result.",
 			resultRebuilt, resultFailed, resultNoBase, resultNoOffer, resultNoGain),
 		made: counter("fanout_delta_made_total", "Deltas that this site has begun to make, by result.",
@@ -105,19 +114,69 @@ func (s *Site) Close() {
 
 func workers() int { return min(runtime.GOMAXPROCS(0), maxWorkers) }
 
-// localSize returns the size of a blob, if this site knows that a repository of its registry has it.
-func (s *Site) localSize(ctx context.Context, repo, digest string) (size int64, has bool) {
-	local := s.Content.Local
-	if has, err := local.Store.HasBlob(repo, digest); err != nil || !has || local.Registry == nil {
-		return 0, false
+// bounded makes room in a map that is full, and returns it.
+func bounded[K comparable, V any](m map[K]V) map[K]V {
+	for k := range m {
+		if len(m) < maxCached {
+			break
+		}
+		delete(m, k)
 	}
-	size, err := s.Content.StatBlob(ctx, repo, digest)
-	return size, err == nil
+	return m
+}
+
+// limited calls fn when few enough estimates and sketches are being made.
+func (s *Site) limited(ctx context.Context, fn func() error) error {
+	select {
+	case s.estimating <- struct{}{}:
+		defer func() { <-s.estimating }()
+		return fn()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// layer is a blob, and an image that has it. It is stored as JSON.
+type layer struct {
+	layerdelta.Blob
+	Repository, Root string
+	Sketch           layerdelta.Sketch
+}
+
+func layerOf(req transfer.Request) layer {
+	return layer{Blob: layerdelta.Blob{Digest: req.Digest, Size: req.Size}, Repository: req.Repository, Root: req.Root}
+}
+
+// localSize returns the size of a layer if this site's registry has it for its repository, and its image is not purged.
+// Otherwise it returns 0. The registry itself may still have purged blobs, so the store or an image must name the layer.
+func (s *Site) localSize(ctx context.Context, l layer) int64 {
+	local := s.Content.Local
+	if local.Registry == nil || s.Content.Desired.Catalog().Purged(l.Repository, l.Root) {
+		return 0
+	}
+	if has, _ := local.Store.HasBlob(l.Repository, l.Digest); !has && (l.Root == "" || !s.Content.IsPartOf(ctx, l.Repository, l.Root, l.Digest)) {
+		return 0
+	}
+	return s.sizeOf(ctx, l)
+}
+
+// sizeOf returns the size of a layer in this site's registry, or 0.
+func (s *Site) sizeOf(ctx context.Context, l layer) int64 {
+	if s.Content.Local.Registry != nil {
+		if size, err := s.Content.StatBlob(ctx, l.Repository, l.Digest); err == nil {
+			return size
+		}
+	}
+	return 0
+}
+
+func (s *Site) opener(ctx context.Context, l layer) layerdelta.Opener {
+	return func() (io.ReadCloser, error) { return s.Content.OpenBlob(ctx, l.Repository, l.Digest, 0, l.Size) }
 }
 
 // unpack copies the tar of a base into a temporary file, where no clean-up of the registry removes it.
-func (s *Site) unpack(ctx context.Context, repo string, base layerdelta.Blob) (layerdelta.File, error) {
-	blob, err := s.Content.OpenBlob(ctx, repo, base.Digest, 0, base.Size)
+func (s *Site) unpack(ctx context.Context, base layer) (layerdelta.File, error) {
+	blob, err := s.opener(ctx, base)()
 	if err != nil {
 		return nil, fmt.Errorf("reading the base: %w", err)
 	}
@@ -133,9 +192,9 @@ func (s *Site) unpack(ctx context.Context, repo string, base layerdelta.Blob) (l
 }
 
 // head returns the first bytes of a blob of the registry.
-func (s *Site) head(ctx context.Context, repo string, b layerdelta.Blob, limit int64) ([]byte, error) {
-	head := make([]byte, min(b.Size, limit))
-	r, err := s.Content.OpenBlob(ctx, repo, b.Digest, 0, int64(len(head)))
+func (s *Site) head(ctx context.Context, l layer, limit int64) ([]byte, error) {
+	head := make([]byte, min(l.Size, limit))
+	r, err := s.Content.OpenBlob(ctx, l.Repository, l.Digest, 0, int64(len(head)))
 	if err != nil {
 		return nil, err
 	}

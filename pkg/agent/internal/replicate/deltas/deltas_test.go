@@ -55,7 +55,7 @@ func atSite(t *testing.T, test func(*testing.T, *site)) {
 		}
 		node := state.Found(t)
 		neighbors := &source.Neighbors{Config: state.Config, Node: node}
-		sites := &source.Sites{Neighbors: neighbors, Local: content, Refs: state.Refs}
+		sites := &source.Sites{Neighbors: neighbors, Local: content, Refs: state.Refs, Fetcher: new(transfer.Fetcher)}
 		deltas, err := New(Deps{
 			Config: state.Config, Env: host.Env(), Content: &source.Server{Sites: sites, Desired: state.Desired},
 			Metrics: prometheus.NewRegistry(), Logger: state.Logger,
@@ -76,7 +76,10 @@ func (s *site) must(err error) {
 
 // publish pushes and publishes an image, and returns the request for its layer. Versions differ in one byte.
 func (s *site) publish(tag string, version byte) transfer.Request {
-	file := append(registrytest.Bytes(1, 64<<10), version)
+	return s.publishFile(tag, append(registrytest.Bytes(1, 64<<10), version))
+}
+
+func (s *site) publishFile(tag string, file []byte) transfer.Request {
 	var layer bytes.Buffer
 	zw := gzip.NewWriter(&layer)
 	tw := tar.NewWriter(zw)
@@ -84,7 +87,7 @@ func (s *site) publish(tag string, version byte) transfer.Request {
 	_, err := tw.Write(file)
 	s.must(errors.Join(err, tw.Close(), zw.Close()))
 
-	img, content := registrytest.NewImage(uint64(version), layer.Bytes()), s.Content.Local
+	img, content := registrytest.NewImage(1, layer.Bytes()), s.Content.Local
 	registrytest.Push(s.t, content.Registry.Client, "app", tag, img)
 	_, _, err = content.ReadToPublish(s.t.Context(), "app", img.Manifest.Digest)
 	s.must(err)
@@ -149,6 +152,9 @@ func TestOffer_Refusals(t *testing.T) {
 		elsewhere.Purpose.Repository = "other"
 		s.wantOffer(elsewhere, transfer.ErrNotFound)
 
+		elsewhere.Delta.BaseRepository, elsewhere.Caller = "app", &transferv1.Caller{Group: "hq"}
+		s.wantOffer(elsewhere, transfer.ErrNotFound) // an older agent has forwarded it
+
 		req.Delta.Target = registry.DigestOf(nil)
 		s.wantOffer(req, transfer.ErrUnavailable) // another member may have it
 	})
@@ -178,6 +184,17 @@ func TestOffer_KeepsNoDeltaOfPurgedImage(t *testing.T) {
 	})
 }
 
+func TestOffer_PurgedImageIsNoBase(t *testing.T) {
+	atSite(t, func(t *testing.T, s *site) {
+		req := s.update()
+		record, _ := s.node.Catalog().Get(catalog.Ref{Repository: "app", Tag: "1"})
+		req.Delta.BaseRoot = record.GetTarget().GetDigest()
+		s.wantOffer(req, nil)
+		s.node.Purge(record)
+		s.wantOffer(req, transfer.ErrNotFound)
+	})
+}
+
 func TestConfirm_OnlyWhatWasOffered(t *testing.T) {
 	atSite(t, func(t *testing.T, s *site) {
 		req := s.update()
@@ -191,41 +208,65 @@ func TestConfirm_OnlyWhatWasOffered(t *testing.T) {
 	})
 }
 
-func TestBases_NewestThatRegistryHas(t *testing.T) {
+func TestCandidates_MostSimilarThenNewest(t *testing.T) {
 	atSite(t, func(t *testing.T, s *site) {
 		var layers []string
-		for version := range byte(5) {
-			layers = append(layers, s.publish(fmt.Sprint(version), version).Digest)
+		for version, seed := range []uint64{1, 2, 1, 3} {
+			layers = append(layers, s.publishFile(fmt.Sprint(version), append(registrytest.Bytes(seed, 64<<10), byte(version))).Digest)
 		}
-		s.remote.RemoveBlob("app", layers[3])
-		var got []int
-		for _, base := range s.bases(t.Context(), s.publish("5", 5), time.Now()) {
-			got = append(got, slices.Index(layers, base.Digest))
+		req := s.publish("new", 9)
+		order := func() (got []int) {
+			for _, c := range s.candidates(t.Context(), t.Context(), req) {
+				got = append(got, slices.Index(layers, c.Digest))
+			}
+			return got
 		}
-		if want := []int{4, 2, 1}; !slices.Equal(got, want) {
-			t.Errorf("the bases are the versions %v, want %v", got, want)
+		if got := order(); !slices.Equal(got, []int{3, 2, 1, 0}) {
+			t.Errorf("without a sketch, the order is %v", got)
+		}
+		s.localSketch(t.Context(), layerOf(req))
+		if got := order(); !slices.Equal(got, []int{2, 3, 1, 0}) || s.sketches.get(layers[1]) != nil {
+			t.Errorf("the order is %v, or the search has read more than it needed", got)
+		}
+		again := sketches{store: s.sketches.store}
+		if !bytes.Equal(again.get(layers[2]), s.sketches.get(layers[2])) || again.get(layers[2]) == nil {
+			t.Error("a restart loses the sketches")
 		}
 	})
 }
 
-func TestBeatsLayer(t *testing.T) {
+func TestChoice(t *testing.T) {
 	const layer = 1000
 	for name, c := range map[string]struct {
 		rate, delta, others int64
-		compute             time.Duration
+		compute, patience   time.Duration
 		want                bool
 	}{
-		"slow link":            {10, 100, 0, 20 * time.Second, true},
-		"fast link":            {100, 100, 0, 20 * time.Second, false},
-		"fast but busy link":   {100, 100, 5000, 20 * time.Second, true},
-		"a little later":       {10, 100, 0, 99 * time.Second, true},
-		"too late":             {10, 100, 0, 101 * time.Second, false},
-		"time does not matter": {0, 899, 0, time.Hour, true},
-		"saves too few bytes":  {0, 900, 0, 0, false},
+		"slow link":              {10, 100, 0, 20 * time.Second, 0, true},
+		"fast link":              {100, 100, 0, 20 * time.Second, 0, false},
+		"fast but busy link":     {100, 100, 5000, 20 * time.Second, 0, true},
+		"a little later":         {10, 100, 0, 99 * time.Second, 0, true},
+		"too late":               {10, 100, 0, 101 * time.Second, 0, false},
+		"time does not matter":   {0, 899, 0, time.Hour, 0, true},
+		"saves too few bytes":    {0, 900, 0, 0, 0, false},
+		"patient":                {100, 100, 0, 39 * time.Second, maxPatience, true},
+		"patient, too late":      {100, 100, 0, 40 * time.Second, maxPatience, false},
+		"patient, saves too few": {100, 500, 0, 20 * time.Second, maxPatience, false},
 	} {
-		if got := (&attempt{rate: c.rate}).beatsLayer(c.delta, layer, c.others, c.compute); got != c.want {
-			t.Errorf("%s: beatsLayer = %t", name, got)
+		if got := (choice{c.rate, c.delta, layer, c.others, c.compute, c.patience}).favoursDelta(); got != c.want {
+			t.Errorf("%s: %t", name, got)
 		}
+	}
+}
+
+func TestWaitFor_RefusesCircles(t *testing.T) {
+	s := &Site{attempts: map[string]*attempt{}}
+	for _, digest := range []string{"a", "b", "c"} {
+		s.attempts[digest] = &attempt{Site: s}
+	}
+	a, b, c := s.attempts["a"], s.attempts["b"], s.attempts["c"]
+	if !a.waitFor("b") || !b.waitFor("c") || c.waitFor("a") || !c.waitFor("whole") {
+		t.Errorf("they wait for %q, %q and %q", a.awaited, b.awaited, c.awaited)
 	}
 }
 

@@ -24,6 +24,7 @@ type lanes struct {
 type job struct {
 	priority transferv1.Priority
 	cost     time.Duration // nominal
+	worked   time.Duration // likewise, if the job knows better once it has run
 	began    time.Time
 	ready    chan struct{}
 }
@@ -47,7 +48,7 @@ func (l *lanes) run(ctx context.Context, j *job, fn func() error) (err error) {
 	j.ready = make(chan struct{})
 	l.change(j, func(queue []*job) []*job { return slices.Insert(queue, positionOf(queue, j), j) })
 	defer l.change(j, func(queue []*job) []*job {
-		took := time.Since(j.began).Seconds() / j.cost.Seconds()
+		took := time.Since(j.began).Seconds() / cmp.Or(j.worked, j.cost).Seconds()
 		if !j.began.IsZero() && j.cost > 200*time.Millisecond && (err == nil || took > l.pace()) {
 			l.slowness = (l.pace() + min(max(took, 0.1), 8*l.pace())) / 2
 		}

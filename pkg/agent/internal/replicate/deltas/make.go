@@ -42,11 +42,17 @@ type build struct {
 	endedAt  time.Time
 }
 
+// pair is what a delta is made of.
+type pair struct {
+	base, target layer
+	libraries    recompress.Set
+}
+
 // offerOwn answers a request for a delta whose two blobs are here.
-func (s *Site) offerOwn(
-	ctx context.Context, key offerKey, base layerdelta.Blob, req *transferv1.OfferDeltaRequest,
-) (*transferv1.OfferDeltaResponse, error) {
-	o := s.begin(key, base, req.GetPurpose().GetRoot())
+func (s *Site) offerOwn(ctx context.Context, base layer, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
+	key := keyOf(req.GetPurpose(), req.GetDelta())
+	o := s.begin(key, pair{base, targetOf(req.GetPurpose(), req.GetDelta()), recompress.Set(key.Libraries)})
+	_, shared := s.sharedBy(key.repository, base.Repository)
 	b := o.build
 	until, poll := b.estimated, time.NewTimer(longPoll)
 	defer poll.Stop()
@@ -79,13 +85,13 @@ func (s *Site) offerOwn(
 		j = &job{priority: req.GetPriority(), cost: b.estimate.Make}
 	}
 	return &transferv1.OfferDeltaResponse{
-		Size: b.estimate.Size, WaitSeconds: s.lanes.until(j).Seconds(), RebuildSeconds: b.estimate.Rebuild.Seconds(),
+		Size: b.estimate.Size, WaitSeconds: s.lanes.until(j).Seconds(), RebuildSeconds: b.estimate.Rebuild.Seconds(), Shared: shared,
 	}, nil
 }
 
 // begin returns the offer for a delta. It starts a build, unless one is running, has its result in the spool, or
 // has failed recently.
-func (s *Site) begin(key offerKey, base layerdelta.Blob, root string) *offer {
+func (s *Site) begin(key offerKey, p pair) *offer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if o := s.offers[key]; o != nil && o.build != nil {
@@ -104,14 +110,14 @@ func (s *Site) begin(key offerKey, base layerdelta.Blob, root string) *offer {
 		idle: time.AfterFunc(idleTimeout, func() { cancel(errUnwanted) }),
 	}
 	o := &offer{build: b}
-	s.remember(key, o)
+	bounded(s.offers)[key] = o
 	work := func() {
-		answer, err := s.work(ctx, key, base, b)
+		answer, err := s.work(ctx, p, b)
 		if ctx.Err() != nil && err != nil {
 			err = context.Cause(ctx)
 		}
 		cancel(nil)
-		if err == nil && s.Content.Desired.Catalog().Purged(key.repository, root) { // it was purged meanwhile
+		if err == nil && s.Content.Desired.Catalog().Purged(key.repository, p.target.Root) { // it was purged meanwhile
 			_ = s.Content.Local.Store.Spool().Remove(answer.GetDigest(), nil)
 			answer, err = nil, errUnwanted
 		}
@@ -129,8 +135,12 @@ func (s *Site) begin(key offerKey, base layerdelta.Blob, root string) *offer {
 	return o
 }
 
-func (s *Site) work(ctx context.Context, key offerKey, base layerdelta.Blob, b *build) (answer *transferv1.OfferDeltaResponse, err error) {
-	estimate, err := s.estimate(ctx, key, base)
+func (s *Site) work(ctx context.Context, p pair, b *build) (answer *transferv1.OfferDeltaResponse, err error) {
+	var estimate layerdelta.Estimate
+	err = s.limited(ctx, func() (err error) {
+		estimate, err = s.estimate(ctx, p)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -149,63 +159,55 @@ func (s *Site) work(ctx context.Context, key offerKey, base layerdelta.Blob, b *
 	b.job = j
 	s.mu.Unlock()
 	err = s.lanes.run(ctx, j, func() (err error) {
-		answer, err = s.make(ctx, key, base)
+		answer, err = s.make(ctx, p, j)
 		return err
 	})
 	switch {
 	case err == nil:
 		s.made.WithLabelValues(resultMade).Inc()
-		s.Logger.Debug("made a delta", "target", key.Target, "size", key.TargetSize, "delta", answer.GetSize(),
+		s.Logger.Debug("made a delta", "target", p.target.Digest, "size", p.target.Size, "delta", answer.GetSize(),
 			"estimate", estimate.Size, "builder", estimate.Builder, "took", time.Since(j.began), "nominal", j.cost)
 	case ctx.Err() != nil:
 		s.made.WithLabelValues(resultUnwanted).Inc()
 	default:
 		s.made.WithLabelValues(resultFailed).Inc()
-		s.Logger.Info("a delta could not be made, so its layer travels whole", "repository", key.repository,
-			"digest", key.Target, "base", key.Base, "error", err)
+		s.Logger.Info("a delta could not be made, so its layer travels whole", "repository", p.target.Repository,
+			"digest", p.target.Digest, "base", p.base.Digest, "error", err)
 	}
 	return answer, err
 }
 
-func (s *Site) estimate(ctx context.Context, key offerKey, base layerdelta.Blob) (e layerdelta.Estimate, err error) {
-	select {
-	case s.estimating <- struct{}{}:
-		defer func() { <-s.estimating }()
-	case <-ctx.Done():
-		return e, context.Cause(ctx)
-	}
-	old, err := s.head(ctx, key.repository, base, layerdelta.BaseHead)
+func (s *Site) estimate(ctx context.Context, p pair) (e layerdelta.Estimate, err error) {
+	old, err := s.head(ctx, p.base, layerdelta.BaseHead)
 	if err != nil {
 		return e, err
 	}
-	next, err := s.head(ctx, key.repository, layerdelta.Blob{Digest: key.Target, Size: key.TargetSize}, layerdelta.TargetHead)
+	next, err := s.head(ctx, p.target, layerdelta.TargetHead)
 	if err != nil {
 		return e, err
 	}
-	if e, err = layerdelta.Guess(ctx, old, next, key.TargetSize, recompress.Set(key.Libraries)); e.Tar > s.scratch.Limit {
+	if e, err = layerdelta.Guess(ctx, old, next, p.target.Size, p.libraries); e.Tar > s.scratch.Limit {
 		err = fmt.Errorf("%w: it takes about %d bytes, more than limits.deltaScratch", layerdelta.ErrNoScratch, e.Tar)
 	}
 	return e, err
 }
 
 // make makes a delta, and puts it into the spool.
-func (s *Site) make(ctx context.Context, key offerKey, base layerdelta.Blob) (*transferv1.OfferDeltaResponse, error) {
-	tar, err := s.unpack(ctx, key.repository, base)
+func (s *Site) make(ctx context.Context, p pair, j *job) (*transferv1.OfferDeltaResponse, error) {
+	tar, err := s.unpack(ctx, p.base)
 	if err != nil {
 		return nil, err
 	}
 	defer tar.Close()
-	open := func() (io.ReadCloser, error) {
-		return s.Content.OpenBlob(ctx, key.repository, key.Target, 0, key.TargetSize)
-	}
-	delta, err := layerdelta.Make(ctx, tar, open, layerdelta.Options{
-		Target: key.Target, Libraries: recompress.Set(key.Libraries), Workers: workers(), Scratch: s.scratch.File,
+	delta, err := layerdelta.Make(ctx, tar, s.opener(ctx, p.target), layerdelta.Options{
+		Target: p.target.Digest, Libraries: p.libraries, Workers: workers(), Scratch: s.scratch.File,
 		Memory: int64(cmp.Or(s.Config.Limits.DeltaMemory, 2*config.LeastDeltaMemory)),
 	})
 	if err != nil {
 		return nil, err
 	}
 	defer delta.Close()
+	j.worked = delta.Make
 	digest, err := s.spool(delta)
 	if err != nil {
 		return nil, err

@@ -8,58 +8,88 @@ import (
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
-	"github.com/fanout-io/fanout/internal/delta/layerdelta"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// negotiate chooses a base, and gets an offer for it. If a delta can pay, it waits until the source has made it.
-// waited is the time that it took to find the bases.
-func (a *attempt) negotiate(ctx context.Context, bases []layerdelta.Blob, waited time.Duration) (err error) {
-	began := time.Now()
-	// On a busy link each answer waits behind content. So wait no longer than the whole layer would take.
-	own, others := a.Left()
+// negotiate gets an offer for one of some bases. If a delta can pay, it waits until the source has made it.
+func (a *attempt) negotiate(ctx context.Context, bases []candidate) (err error) {
+	a.SetStep(transferv1.DeltaStep_DELTA_STEP_MAKE)
+	began, due := time.Now(), a.answerDue()
 	for _, base := range bases {
-		offer, err := a.requestOffer(ctx, base, false, began.Add(min(a.slack(), a.transferTime(own+others)-waited)))
+		offer, err := a.requestOffer(ctx, base, false, due)
 		if err != nil {
 			return err
 		}
 		if offer != nil && (a.offer == nil || offer.GetSize() < a.offer.GetSize()*3/4) {
-			a.base, a.offer = base, offer
+			a.accept(base, offer)
 		}
-		if a.offer != nil && a.offer.GetSize() < a.Request.Size/2 || a.rate > 0 && time.Since(began) > a.slack()/3 {
+		if a.offer != nil && (a.offer.GetSize() < a.Request.Size/2 || a.base.similarity > 0) ||
+			a.rate > 0 && time.Since(began) > a.slack()/3 {
 			break // another base could not gain much
 		}
 	}
-	due := time.Now() // an estimate knows only the start of the layer, so the delta is made even if it promises nothing
+	due = time.Now() // an estimate is rough, so the delta is made even if it promises nothing
 	if a.offer != nil && a.pays(a.offer.GetSize()) {
 		due = due.Add(seconds(a.offer.GetWaitSeconds()) + a.slack())
 	}
 	for err == nil && a.offer != nil && a.offer.GetDigest() == "" && a.pays(0) {
-		a.offer, err = a.requestOffer(ctx, a.base, true, due)
+		var offer *transferv1.OfferDeltaResponse
+		offer, err = a.requestOffer(ctx, a.base, true, due)
+		a.accept(a.base, offer)
 	}
 	return err
 }
 
-// requestOffer returns the offer of the source, or nil if it has none. With "auto", it downloads the layer while
-// the answer is overdue.
-func (a *attempt) requestOffer(ctx context.Context, base layerdelta.Blob, makeIt bool, due time.Time) (
-	*transferv1.OfferDeltaResponse, error) {
+// accept makes an offer the current one. The time to make a delta that several groups use is no loss of this one.
+func (a *attempt) accept(base candidate, offer *transferv1.OfferDeltaResponse) {
+	a.mu.Lock()
+	a.base, a.offer = base, offer
+	a.mu.Unlock()
+	if offer.GetShared() {
+		a.extendPatience(seconds(offer.GetWaitSeconds()))
+	}
+}
+
+// answerDue returns when the answer to a question is overdue. On a busy link each answer waits behind content. So an
+// attempt without patience waits no longer than the whole layer would take.
+func (a *attempt) answerDue() time.Time {
+	own, others := a.Left()
+	return time.Now().Add(min(a.slack(), a.transferTime(own+others)+a.patience()))
+}
+
+func (a *attempt) offerRequest(d transfer.Delta) *transferv1.OfferDeltaRequest {
+	return &transferv1.OfferDeltaRequest{Purpose: a.Request.Purpose(), Delta: d.Message(), Priority: a.Priority()}
+}
+
+// requestOffer returns the offer of the source, or nil if it has none.
+func (a *attempt) requestOffer(ctx context.Context, base candidate, makeIt bool, due time.Time) (
+	offer *transferv1.OfferDeltaResponse, err error) {
+	err = a.ask(ctx, due, func(ctx context.Context) (err error) {
+		req := a.offerRequest(a.delta(base))
+		req.Make = makeIt
+		offer, err = a.askSource(ctx, a.Source, req)
+		return err
+	})
+	if offer != nil && offer.GetDigest() == "" { // the source has estimated it from the starts of the layers
+		offer.Size = min(offer.GetSize(), a.expect(base))
+	}
+	return offer, err
+}
+
+// ask calls a function that asks the source. A refusal is no error. With "auto", it downloads the layer while the answer
+// is overdue.
+func (a *attempt) ask(ctx context.Context, due time.Time, question func(context.Context) error) error {
 	for again := false; ; again = true {
-		var offer *transferv1.OfferDeltaResponse
 		var refusal error
-		err := a.race(ctx, due, func(ctx context.Context) {
-			offer, refusal = a.askSource(ctx, a.Source, &transferv1.OfferDeltaRequest{
-				Purpose: a.Request.Purpose(), Delta: a.delta(base).Message(), Make: makeIt, Priority: a.Priority(),
-			})
-		})
+		err := a.race(ctx, due, func(ctx context.Context) { refusal = question(ctx) })
 		if err != nil || again || !errors.Is(refusal, transfer.ErrUnavailable) {
-			return offer, err
+			return err
 		}
 		// A source is unavailable. If the layer is unavailable too, fail now: a later attempt can still use a delta.
 		before, _ := a.Left()
 		if err := a.Download(ctx, func() bool { left, _ := a.Left(); return left < before }); err != nil {
-			return nil, err
+			return err
 		}
 	}
 }

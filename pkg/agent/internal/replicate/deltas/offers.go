@@ -1,6 +1,7 @@
 package deltas
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
 	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
@@ -22,7 +24,7 @@ const (
 	askTimeout = time.Minute
 )
 
-// offerKey identifies a delta. It includes the repository, so that a caller learns nothing about the blobs of
+// offerKey identifies a delta. It includes the repositories, so that a caller learns nothing about the blobs of
 // other repositories.
 type offerKey struct {
 	repository string
@@ -30,7 +32,29 @@ type offerKey struct {
 }
 
 func keyOf(p *transferv1.Purpose, d *transferv1.Delta) offerKey {
-	return offerKey{p.GetRepository(), transfer.DeltaOf(d)}
+	key := offerKey{p.GetRepository(), transfer.DeltaOf(d)}
+	key.BaseRoot = "" // several images may have the base
+	return key
+}
+
+// targetOf returns the layer to which a delta leads.
+func targetOf(p *transferv1.Purpose, d *transferv1.Delta) layer {
+	return layer{Blob: layerdelta.Blob{Digest: d.GetTarget(), Size: d.GetTargetSize()}, Repository: p.GetRepository(), Root: p.GetRoot()}
+}
+
+// baseOf returns the base of a delta without its size, if the caller may read it. The error is the same as for a base
+// that does not exist.
+func (s *Site) baseOf(c *transferv1.Caller, p *transferv1.Purpose, d *transferv1.Delta) (layer, error) {
+	repo, snap := cmp.Or(d.GetBaseRepository(), p.GetRepository()), s.Content.Desired.Catalog()
+	if snap.Purged(repo, d.GetBaseRoot()) || repo != p.GetRepository() && (!c.GetChecksBases() || !registry.ValidRepository(repo) ||
+		repo == registry.HeldRepository || !s.Content.InScope(snap, c.GetGroup(), repo)) {
+		return layer{}, s.errLacks()
+	}
+	return layer{Blob: layerdelta.Blob{Digest: d.GetBase()}, Repository: repo, Root: d.GetBaseRoot()}, nil
+}
+
+func (s *Site) errLacks() error {
+	return fmt.Errorf("%w: %s lacks one of the two blobs", transfer.ErrNotFound, s.Config.Site)
 }
 
 // offer is what this site knows of a delta. Site.mu guards it.
@@ -44,28 +68,65 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	if s.Config.Delta == "never" {
 		return nil, fmt.Errorf("%w: %s has no deltas", transfer.ErrNotFound, s.Config.Site)
 	}
+	if req.GetDelta().GetBase() == "" {
+		return s.offerSketch(ctx, req)
+	}
+	base, err := s.baseOf(req.GetCaller(), req.GetPurpose(), req.GetDelta())
+	if err != nil {
+		return nil, err
+	}
+	s.noteAsker(req)
 	key := keyOf(req.GetPurpose(), req.GetDelta())
 	if answer := s.known(key); answer != nil && s.isSpooled(answer) {
 		return answer, nil
 	}
-	if size, hasBase := s.localSize(ctx, key.repository, key.Base); hasBase && size > 0 {
-		if has, err := s.Content.StatBlob(ctx, key.repository, key.Target); err == nil && has == key.TargetSize {
-			return s.offerOwn(ctx, key, layerdelta.Blob{Digest: key.Base, Size: size}, req)
-		} else if s.Config.Headquarters() { // another member may have it, or this one in a moment
-			return nil, fmt.Errorf("%w: %s lacks %s", transfer.ErrUnavailable, s.Config.Site, key.Target)
+	if base.Size = s.localSize(ctx, base); base.Size > 0 {
+		if has, err := s.hasTarget(ctx, req); has {
+			return s.offerOwn(ctx, base, req)
+		} else if err != nil {
+			return nil, err
 		}
 	}
 	answer, err := s.forward(ctx, req)
 	if answer.GetDigest() != "" {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.remember(key, &offer{answer: answer})
+		bounded(s.offers)[key] = &offer{answer: answer}
 	}
 	return answer, err
 }
 
+// hasTarget reports whether this site's registry has the target of a delta. It returns an error if no site above can.
+func (s *Site) hasTarget(ctx context.Context, req *transferv1.OfferDeltaRequest) (bool, error) {
+	target := targetOf(req.GetPurpose(), req.GetDelta())
+	has := s.sizeOf(ctx, target) == target.Size
+	if !has && s.Config.Headquarters() { // another member may have it, or this one in a moment
+		return false, fmt.Errorf("%w: %s lacks %s", transfer.ErrUnavailable, s.Config.Site, target.Digest)
+	}
+	return has, nil
+}
+
+// offerSketch answers with the sketch of the target. The first site on the way that has the target makes it.
+func (s *Site) offerSketch(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
+	target := targetOf(req.GetPurpose(), req.GetDelta())
+	sketch, err := s.sketches.obtain(ctx, target, func() (layerdelta.Sketch, error) {
+		if has, err := s.hasTarget(ctx, req); err != nil {
+			return nil, err
+		} else if has {
+			sketch, _ := s.makeSketch(ctx, target) // a layer that can't be unpacked has none
+			return sketch, nil
+		}
+		answer, err := s.forward(ctx, req)
+		return answer.GetSketch(), err
+	})
+	return &transferv1.OfferDeltaResponse{Sketch: sketch}, err
+}
+
 // Confirm implements transfer.Deltas.
 func (s *Site) Confirm(ctx context.Context, req *transferv1.FetchRequest) (err error) {
+	if _, err := s.baseOf(req.GetCaller(), req.GetPurpose(), req.GetDelta()); err != nil {
+		return err
+	}
 	answer := s.known(keyOf(req.GetPurpose(), req.GetDelta()))
 	if answer.GetDigest() != req.GetDigest() { // another member has offered it, or this one before a restart
 		answer, err = s.Offer(ctx, &transferv1.OfferDeltaRequest{
@@ -93,23 +154,12 @@ func (s *Site) isSpooled(answer *transferv1.OfferDeltaResponse) bool {
 	return err == nil && st.Committed
 }
 
-// remember caches an offer. If the cache is full, it evicts a random one. The caller holds mu.
-func (s *Site) remember(key offerKey, o *offer) {
-	for other := range s.offers {
-		if len(s.offers) < maxCached {
-			break
-		}
-		delete(s.offers, other)
-	}
-	s.offers[key] = o
-}
-
 // forward asks the site through which this one would fetch the target. A member's request leaves the group, so no
 // request goes in a circle.
 func (s *Site) forward(ctx context.Context, req *transferv1.OfferDeltaRequest) (*transferv1.OfferDeltaResponse, error) {
 	p, fromMember := req.GetPurpose(), req.GetCaller().GetGroup() == s.Config.Group
 	if fromMember && !s.Content.Node.Roster().IsCarrier || s.Config.Headquarters() {
-		return nil, fmt.Errorf("%w: %s lacks one of the two blobs", transfer.ErrNotFound, s.Config.Site)
+		return nil, s.errLacks()
 	}
 	if err := s.Content.Fetcher.Stops(req.GetPriority()); err != nil {
 		return nil, err
@@ -155,6 +205,7 @@ func (s *Site) askSource(
 	case err != nil:
 		return nil, transfer.FromStatus(err)
 	case made && (!digests.Valid(answer.GetDigest()) || answer.GetSize() <= 0 || answer.GetSize() > transfer.MaxBlob),
+		len(answer.GetSketch()) > layerdelta.SketchSize,
 		made && answer.GetDigest() == req.GetDelta().GetTarget(), !made && req.GetMake() && time.Since(began) < longPoll/2:
 		return nil, fmt.Errorf("%w: %s offers %.150q with %d bytes", transfer.ErrProtocol, src.Site, answer.GetDigest(),
 			answer.GetSize())

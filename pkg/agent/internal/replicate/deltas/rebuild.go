@@ -10,76 +10,93 @@ import (
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
-	"github.com/fanout-io/fanout/internal/delta/recompress"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-const (
-	// With "auto", maxSlowdown limits how much later a layer may arrive as a delta.
-	maxSlowdown = 1.1
-	// With "auto", no delta is requested for a layer that crosses the link within shortTransfer, or at more than
-	// fastLink bytes per second. No processor rebuilds layers that fast.
-	shortTransfer = 150 * time.Millisecond
-	fastLink      = 25 << 20
-	// minSlack is the delay that every step is allowed.
-	minSlack = 500 * time.Millisecond
-	// rebuildBackoff is how long a layer is fetched whole after its rebuild has failed.
-	rebuildBackoff = 24 * time.Hour
-)
+// rebuildBackoff is how long a layer is fetched whole after its rebuild has failed.
+const rebuildBackoff = 24 * time.Hour
 
 // attempt is one attempt to rebuild a layer with the help of one source.
 type attempt struct {
 	*Site
 	*transfer.Rebuild
-	rate  int64 // of the link, in bytes per second; 0: the time does not matter
-	base  layerdelta.Blob
-	offer *transferv1.OfferDeltaResponse
+	rate         int64     // of the link, in bytes per second; 0: the time does not matter
+	patientSince time.Time // see patience
+
+	// Only the attempt writes these, under Site.mu.
+	base    candidate
+	offer   *transferv1.OfferDeltaResponse
+	awaited string // the digest of a layer that is to be the base
 }
 
 // Rebuild is the Rebuild of transfer.FetcherConfig.
 func (s *Site) Rebuild(ctx context.Context, r *transfer.Rebuild) error {
-	s.mu.Lock()
-	failed := time.Since(s.failed[r.Request.Digest]) < rebuildBackoff
-	s.mu.Unlock()
-	if failed || s.Config.Delta == "never" || s.Content.Local.Registry == nil || r.Request.Size < layerdelta.LeastLayer {
+	a, digest := &attempt{Site: s, Rebuild: r, patientSince: time.Now()}, r.Request.Digest
+	if s.Config.Delta == "never" || s.Content.Local.Registry == nil || r.Request.Size < layerdelta.LeastLayer || !s.register(a) {
 		return nil
 	}
-	result, err := (&attempt{Site: s, Rebuild: r}).run(ctx)
+	result, err := a.run(ctx)
 	// ctx ends as soon as the registry has the layer, or its upload has failed on wrong content.
-	if result == resultRebuilt || result == resultFailed || result != "" && ctx.Err() == nil {
+	if result != resultRebuilt && result != resultFailed && ctx.Err() != nil {
+		result = ""
+	}
+	if s.unregister(a, result); result != "" {
 		s.rebuilds.WithLabelValues(result).Inc()
-		s.Logger.Debug("considered a delta", "digest", r.Request.Digest, "result", result)
+		s.Logger.Debug("considered a delta", "digest", digest, "result", result, "base", a.base.Digest, "similarity", a.base.similarity)
 	}
 	return err
 }
 
+// register notes an attempt, unless the rebuild of its layer has failed recently.
+func (s *Site) register(a *attempt) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.failed[a.Request.Digest]) < rebuildBackoff {
+		return false
+	}
+	s.attempts[a.Request.Digest] = a
+	return true
+}
+
+func (s *Site) unregister(a *attempt, result string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.attempts, a.Request.Digest)
+	switch result {
+	case resultRebuilt:
+		s.addCost(a.Request, a.offer.GetSize())
+	case resultFailed:
+		bounded(s.failed)[a.Request.Digest] = time.Now()
+	case resultNoGain, resultNoOffer:
+		s.addCost(a.Request, a.Request.Size)
+	}
+}
+
+func (s *Site) attemptFor(digest string) *attempt {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.attempts[digest]
+}
+
 // run returns a result, or the error of the source.
 func (a *attempt) run(ctx context.Context) (result string, err error) {
-	began, wait := time.Now(), configWait
-	if a.Config.Delta != "always" {
-		a.rate = a.KnownRate()
-	}
-	if own, others := a.Left(); a.rate > 0 { // see negotiate
-		wait = min(wait, a.transferTime(own+others))
-	}
-	bases := a.bases(ctx, a.Request, began.Add(wait))
-	waited := time.Since(began)
-	if len(bases) == 0 {
-		return resultNoBase, nil
-	}
 	if a.Config.Delta != "always" {
 		if a.rate, err = a.LinkRate(ctx); err != nil {
 			return "", err
-		}
-		if own, _ := a.Left(); a.rate == 0 || a.rate > fastLink || a.transferTime(own) < shortTransfer {
+		} else if !a.mayPay() {
 			return resultNoGain, nil
 		}
 	}
-	if err := a.negotiate(ctx, bases, waited); err != nil {
-		return "", err
+	bases, err := a.choose(ctx)
+	if err == nil && len(bases) > 0 {
+		err = a.negotiate(ctx, bases)
 	}
 	switch own, _ := a.Left(); {
+	case err != nil:
+		return "", err
+	case len(bases) == 0 && own > 0:
+		return resultNoBase, nil
 	case a.offer == nil && own > 0:
 		return resultNoOffer, nil
 	case !a.pays(a.offer.GetSize()):
@@ -89,39 +106,8 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 	return a.apply(ctx)
 }
 
-func (a *attempt) transferTime(bytes int64) time.Duration {
-	return seconds(float64(bytes) / float64(max(a.rate, 1)))
-}
-
-// slack is how much later than planned a step may end.
-func (a *attempt) slack() time.Duration {
-	own, others := a.Left()
-	return minSlack + a.transferTime(own/10+others)
-}
-
-func (a *attempt) delta(base layerdelta.Blob) transfer.Delta {
-	return transfer.Delta{
-		Base: base.Digest, Target: a.Request.Digest, TargetSize: a.Request.Size, Libraries: uint64(recompress.Available()),
-	}
-}
-
-// pays reports whether the offered delta, at the given size, is better than fetching the rest of the layer.
-func (a *attempt) pays(size int64) bool {
-	own, others := a.Left()
-	if st, err := a.Content.Local.Store.Spool().Stat(a.offer.GetDigest()); err == nil {
-		size -= st.Received
-	}
-	return a.beatsLayer(size, own, others, seconds(a.offer.GetWaitSeconds())+a.lanes.until(a.job()))
-}
-
-// beatsLayer reports whether a delta saves enough bytes, and arrives soon enough. layer is the number of bytes that
-// the layer still lacks, others is that of the blobs that share the link, and compute is the time to make and apply
-// the delta.
-func (a *attempt) beatsLayer(delta, layer, others int64, compute time.Duration) bool {
-	if float64(delta) >= layerdelta.Worthwhile*float64(layer) {
-		return false
-	}
-	return a.rate == 0 || float64(compute+a.transferTime(delta)) <= maxSlowdown*float64(a.transferTime(layer+others))
+func (a *attempt) delta(base candidate) transfer.Delta {
+	return deltaOf(base.layer, a.Request, uint64(layerdelta.Libraries()))
 }
 
 func (a *attempt) job() *job {
@@ -132,9 +118,10 @@ func (a *attempt) job() *job {
 func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	var tar layerdelta.File
 	var baseErr error
+	a.SetStep(transferv1.DeltaStep_DELTA_STEP_UNSPECIFIED)
 	delta, err := a.Fetch(ctx, a.delta(a.base), a.offer.GetDigest(), a.offer.GetSize(), func() error {
 		baseErr = a.runUnlessBehind(ctx, a.transferTime(a.offer.GetSize())+a.job().cost/2, func(ctx context.Context) (err error) {
-			tar, err = a.unpack(ctx, a.Request.Repository, a.base)
+			tar, err = a.unpack(ctx, a.base.layer)
 			return err
 		})
 		return baseErr
@@ -147,10 +134,12 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	}
 	var saved int64
 	if j := a.job(); err == nil {
+		a.SetStep(transferv1.DeltaStep_DELTA_STEP_REBUILD)
 		err = a.runUnlessBehind(ctx, a.lanes.until(j), func(ctx context.Context) error {
 			return a.lanes.run(ctx, j, func() (err error) {
 				saved, err = a.Write(ctx, delta.Size(), func(w io.Writer) error {
-					return layerdelta.Apply(ctx, tar, io.NewSectionReader(delta, 0, delta.Size()), a.Request.Size, w, workers())
+					return layerdelta.Apply(ctx, tar, io.NewSectionReader(delta, 0, delta.Size()), a.Request.Size, w,
+						layerdelta.Options{Workers: workers(), Scratch: a.scratch.File})
 				})
 				return err
 			})
@@ -170,12 +159,6 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 	}
 	a.Logger.Warn("a layer could not be rebuilt from a delta, and is fetched whole", "repository", a.Request.Repository,
 		"digest", a.Request.Digest, "base", a.base.Digest, "error", err)
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if len(a.failed) >= maxCached {
-		clear(a.failed)
-	}
-	a.failed[a.Request.Digest] = time.Now()
 	return resultFailed, nil
 }
 

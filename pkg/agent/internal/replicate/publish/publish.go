@@ -111,7 +111,10 @@ func (p *Publisher) ProposePublish(ctx context.Context, push *catalogv1.Publish,
 		push.Children = p.Content.Manifests(push.GetTarget().GetDigest())[1:]
 	}
 	change := &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: push}}
-	rec, _, err := p.proposeRecord(ctx, "publishing", ref, change, actor)
+	rec, changed, err := p.proposeRecord(ctx, "publishing", ref, change, actor)
+	if changed && p.Published != nil {
+		p.Published(rec, push.GetTarget().GetDigest())
+	}
 	return rec, err
 }
 

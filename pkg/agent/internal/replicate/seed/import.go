@@ -62,6 +62,9 @@ func (s *Service) ImportSeed(stream importStream) error {
 				return err
 			}
 		}
+		if err := im.putEarlier(ctx, n); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -115,6 +118,39 @@ func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error
 		im.Content.Fetcher.Cancel(digest, causes.ErrChanged) // members and children wait for it, too
 	}
 	return err
+}
+
+// putEarlier puts the blobs of an earlier image of a tag, if the disk has that one in place of the current one. They are
+// the bases for deltas.
+func (im *session) putEarlier(ctx context.Context, n need) error {
+	ref, store := catalog.RefOf(n.record), im.Content.Local.Store
+	current, _ := im.partsOf(ctx, n.record, n.record.GetTarget(), n.lacking)
+	if !slices.ContainsFunc(current.blobs, func(b *catalogv1.Descriptor) bool {
+		repos, _ := store.BlobRepositories(b.GetDigest())
+		return len(repos) == 0
+	}) {
+		return nil
+	}
+	for _, digest := range n.record.GetHistory() {
+		root := &catalogv1.Descriptor{Digest: digest}
+		_, err := (&blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: root}).ask(0, 0)
+		if errors.Is(err, errAbsent) || im.Node.Catalog().Purged(ref.Repository, digest) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		earlier, _ := im.partsOf(ctx, n.record, root, n.lacking)
+		present := map[string]int64{}
+		for _, b := range earlier.blobs {
+			if has, err := im.putBlob(ctx, ref, ref.Repository, b); err != nil {
+				return err
+			} else if has {
+				present[b.GetDigest()] = b.GetSize()
+			}
+		}
+		return store.AddSizedBlobs(ref.Repository, present)
+	}
+	return nil
 }
 
 // hold keeps what the registry has of an image from garbage collection, since its tag may wait for days.

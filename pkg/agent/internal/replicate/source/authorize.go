@@ -58,11 +58,8 @@ func (srv *Server) Authorize(
 		return fmt.Errorf("%w: %s has not seen revision %d of %s yet",
 			transfer.ErrUnavailable, srv.Config.Site, p.GetRevision(), ref)
 	}
-	if !sameGroup {
-		group, ok := snap.Group(c.GetGroup())
-		if !ok || !catalog.MatchScope(group.GetDemand(), ref.Repository) {
-			return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, ref, c.GetGroup())
-		}
+	if !srv.InScope(snap, c.GetGroup(), ref.Repository) {
+		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, ref, c.GetGroup())
 	}
 	root := rootOf(rec, p.GetRoot())
 	if root == nil {
@@ -75,6 +72,23 @@ func (srv *Server) Authorize(
 		}
 	}
 	return srv.checkUnder(ctx, ref, root, digests, elsewhere)
+}
+
+// InScope reports whether this group, or one below it, may read a repository here.
+func (srv *Server) InScope(snap *catalog.Snapshot, group, repo string) bool {
+	below, ok := snap.Group(group)
+	return group == srv.Config.Group || ok && catalog.MatchScope(below.GetDemand(), repo)
+}
+
+// IsPartOf reports whether a blob lies under an image that this site has in a repository, or holds for it. The image need
+// not be published.
+func (srv *Server) IsPartOf(ctx context.Context, repo, root, digest string) bool {
+	if held, _ := srv.Local.Registry.HasHold(repo, root); !held {
+		if _, err := srv.Local.Registry.Resolve(ctx, repo, root); err != nil {
+			return false
+		}
+	}
+	return srv.checkUnder(ctx, catalog.Ref{Repository: repo}, &catalogv1.Descriptor{Digest: root}, []string{digest}, nil) == nil
 }
 
 // checkUnder returns an error unless all digests lie under a root of a record. Manifests that are not here are read

@@ -123,7 +123,7 @@ func (n *Neighbors) withWholeBlob(ctx context.Context, req transfer.Request, sou
 
 // Caller identifies this site in requests for content.
 func (n *Neighbors) Caller() *transferv1.Caller {
-	return &transferv1.Caller{Group: n.Config.Group, Site: n.Config.Site}
+	return &transferv1.Caller{Group: n.Config.Group, Site: n.Config.Site, ChecksBases: true}
 }
 
 // refOf returns the ref under which content is requested.

@@ -144,5 +144,6 @@ func Transfers(flights []transfer.Progress) []transfer.Progress {
 func BlobProgress(f transfer.Progress) *treev1.BlobProgress {
 	return &treev1.BlobProgress{
 		Digest: f.Digest, Size: f.Size, Have: f.Have, Source: f.Source.Site, Rate: f.Rate, Since: wording.Timestamp(f.Since),
+		DeltaStep: f.DeltaStep,
 	}
 }

@@ -2,6 +2,7 @@ package promotion
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -32,16 +33,23 @@ func (pl *Planner) missingBytes(
 }
 
 // estimate sets how long each site needs for what it lacks: -1 if that is not known. It warns of a site whose content a
-// budget stops now, or slows too much for the deadline of its wave. capacities are those of the sites' links, in bytes
-// per second.
-func estimate(r *catalogv1.Rollout, sites []*adminv1.PreflightSite, capacities []int64, limits *budgets.Limits, now time.Time) {
-	links := map[string]status.Link{}
+// budget stops now, or slows too much for the deadline of its wave. ready has the answers of the sites.
+func estimate(
+	r *catalogv1.Rollout, sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, limits *budgets.Limits, now time.Time,
+) {
+	links, spared := map[string]status.Link{}, map[string]float64{}
+	for i, s := range sites { // only a carrier uses deltas
+		spared[s.GetGroup()] = min(max(spared[s.GetGroup()], ready[i].GetSparedShare()), 1)
+	}
+	toFetch := func(s *adminv1.PreflightSite) int64 {
+		return int64(math.Ceil(float64(s.GetBytesMissing()) * (1 - spared[s.GetGroup()])))
+	}
 	for i, s := range sites { // a group fetches only what none of its members has
 		l, seen := links[s.GetGroup()]
-		if !seen || s.GetBytesMissing() < l.Bytes {
-			l.Bytes = s.GetBytesMissing()
+		if !seen || toFetch(s) < l.Bytes {
+			l.Bytes = toFetch(s)
 		}
-		l.Capacity = max(l.Capacity, capacities[i]) // only a carrier has measured it
+		l.Capacity = max(l.Capacity, ready[i].GetRate()) // only a carrier has measured it
 		links[s.GetGroup()] = l
 	}
 	deadlines := map[string]time.Duration{}
@@ -49,7 +57,7 @@ func estimate(r *catalogv1.Rollout, sites []*adminv1.PreflightSite, capacities [
 		deadlines[w.GetName()] = w.GetDeadline().AsDuration()
 	}
 	for _, s := range sites {
-		own := status.Link{Bytes: s.GetBytesMissing(), Capacity: links[s.GetGroup()].Capacity}
+		own := status.Link{Bytes: toFetch(s), Capacity: links[s.GetGroup()].Capacity}
 		route, limited := []status.Link{own}, budgets.Route(nil)
 		if links[s.GetGroup()].Bytes > 0 {
 			route, limited = status.Route(limits, s.GetGroup(), r.GetUrgent(), own, func(g string) status.Link { return links[g] })

@@ -19,8 +19,13 @@ func TestEstimate(t *testing.T) {
 		{Site: "i", Group: "hq/gx/nn", BytesMissing: 1000}, // its province has the content
 		{Site: "e", Group: "hq/hn", BytesMissing: 10}, {Site: "f", Group: "hq/hn/cs", BytesMissing: 10},
 	}
-	estimate(nil, sites, []int64{10, 0, 100, 0, 10, 0, 100, 0, 10}, budgets.NewLimits(catalog.New().Snapshot(), "hq", nil), time.Now())
-	for i, want := range []float64{100, 200, 100, 0, 100, 0, 10, -1, -1} {
+	var ready []*adminv1.ReadyResponse
+	for _, rate := range []int64{10, 0, 100, 0, 10, 0, 100, 0, 10} {
+		ready = append(ready, &adminv1.ReadyResponse{Rate: rate})
+	}
+	ready[6].SparedShare, ready[7] = 0.5, nil
+	estimate(nil, sites, ready, budgets.NewLimits(catalog.New().Snapshot(), "hq", nil), time.Now())
+	for i, want := range []float64{100, 200, 100, 0, 100, 0, 5, -1, -1} {
 		if got := sites[i].GetSeconds(); got != want {
 			t.Errorf("%s: %v, want %v", sites[i].GetSite(), got, want)
 		}

@@ -88,8 +88,8 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 		}
 		out, needs = append(out, site), append(needs, list)
 	}
-	rates := pl.askAllReady(ctx, out, needs, actor)
-	estimate(r, out, rates, budgets.NewLimits(snap, pl.Config.Group, view.Groups), pl.Env.Now())
+	ready := pl.askAllReady(ctx, out, needs, actor)
+	estimate(r, out, ready, budgets.NewLimits(snap, pl.Config.Group, view.Groups), pl.Env.Now())
 	observer := rollout.NewObserver(pl.Config.Group, pl.Env.Now(), snap, rollout.FabricView{Groups: view.Groups}, nil)
 	for _, site := range out {
 		if detail := watching[site.GetSite()]; detail != "" {
@@ -104,14 +104,14 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 	return out
 }
 
-// askAllReady asks the sites whether they are ready, many at a time, and sets their checks. It returns the rates of
-// their links.
+// askAllReady asks the sites whether they are ready, many at a time, and sets their checks. It returns their answers,
+// of which some may be nil.
 func (pl *Planner) askAllReady(
 	ctx context.Context, sites []*adminv1.PreflightSite, needs [][]*adminv1.Need, actor string,
-) []int64 {
+) []*adminv1.ReadyResponse {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	names, rates := make([]string, len(sites)), make([]int64, len(sites))
+	names, ready := make([]string, len(sites)), make([]*adminv1.ReadyResponse, len(sites))
 	for i, site := range sites {
 		names[i] = site.GetSite()
 	}
@@ -122,7 +122,7 @@ func (pl *Planner) askAllReady(
 		})
 	for i, a := range answers {
 		site := sites[i]
-		site.Checks, rates[i], site.MixedSeconds = a.Value.GetChecks(), a.Value.GetRate(), a.Value.GetMixedSeconds()
+		site.Checks, ready[i], site.MixedSeconds = a.Value.GetChecks(), a.Value, a.Value.GetMixedSeconds()
 		if !a.Done {
 			site.Checks = []*adminv1.Check{diagnose.Warn("agent",
 				fmt.Sprintf("it has not answered within %s", time.Since(began).Round(10*time.Millisecond)),
@@ -132,7 +132,7 @@ func (pl *Planner) askAllReady(
 			site.Checks = []*adminv1.Check{pl.notAsked(names[i], a.Err).Message()}
 		}
 	}
-	return rates
+	return ready
 }
 
 // askReady asks a site whether it is ready.

@@ -46,21 +46,23 @@ const (
 
 // Doctor finds out what is wrong with this agent, its group and its registry.
 type Doctor struct {
-	Config    *config.Config
-	Env       *env.Env
-	Identity  *identity.Source // nil without TLS
-	Login     *login.Provider  // nil: people can't log in
-	Node      *member.Member
-	Peers     *peers.Peers
-	Issuer    *issuer.Issuer
-	Router    *route.Router
-	Overview  *overview.Overview
-	Desired   *desired.View
-	Refs      *refs.Table
-	Spool     *store.Spool
-	Faults    *faults.Known
-	Fetcher   *transfer.Fetcher
-	Explainer *causes.Explainer
+	Config   *config.Config
+	Env      *env.Env
+	Identity *identity.Source // nil without TLS
+	Login    *login.Provider  // nil: people can't log in
+	Node     *member.Member
+	Peers    *peers.Peers
+	Issuer   *issuer.Issuer
+	Router   *route.Router
+	Overview *overview.Overview
+	Desired  *desired.View
+	Refs     *refs.Table
+	Spool    *store.Spool
+	Faults   *faults.Known
+	Fetcher  *transfer.Fetcher
+	// SparedShare returns the part of a repository's layers that deltas have saved recently.
+	SparedShare func(repo string) float64
+	Explainer   *causes.Explainer
 
 	Registry  *local.Registry // nil at a witness
 	Checks    *local.Checks

@@ -1,0 +1,129 @@
+package layerdelta
+
+import (
+	"archive/zip"
+	"bytes"
+	"compress/zlib"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/fanout-io/fanout/internal/delta/recompress"
+	"github.com/fanout-io/fanout/internal/delta/reflate"
+)
+
+func zipped(files ...[]byte) []byte {
+	var b bytes.Buffer
+	w := zip.NewWriter(&b)
+	for i, content := range files {
+		f, _ := w.Create(fmt.Sprint("file", i))
+		f.Write(content)
+	}
+	w.Close()
+	return b.Bytes()
+}
+
+// archives returns a file of each kind. In each version, the start of its text is another one.
+func archives(version int) map[string][]byte {
+	changed, kept := slices.Concat(text(uint64(10+version), 20+version), text(1, 40_000)), text(2, 9000)
+	var section bytes.Buffer
+	w, _ := zlib.NewWriterLevel(&section, zlib.BestSpeed)
+	w.Write(slices.Concat(changed, bytes.Repeat(changed[:9000], 5)))
+	w.Close()
+	return map[string][]byte{
+		"jar":     zipped(kept, changed, nil),
+		"war":     zipped(zipped(kept), zipped(changed, kept)),
+		"gz":      slices.Concat(kept, gzipped([]int{9}, changed), kept),
+		"program": slices.Concat(small, section.Bytes(), small),
+	}
+}
+
+func levelsOf(delta []byte) int { return int(delta[len(magic)] >> 4) }
+
+func TestMake_OpensStreams(t *testing.T) {
+	bases, older := archives(1), options()
+	older.Libraries = recompress.Available()
+	for name, tar := range archives(2) {
+		t.Run(name, func(t *testing.T) {
+			blob, want := builders[1].pack(tar), 1
+			if name == "war" {
+				want = 2
+			}
+			first, _ := mustMake(t, bases[name], blob, older)
+			second, _ := mustMake(t, bases[name], blob, options())
+			if levelsOf(first) != 0 || levelsOf(second) != want || len(second) > len(first)/5 {
+				t.Errorf("%d levels take %d bytes, and %d take %d", levelsOf(first), len(first), levelsOf(second), len(second))
+			}
+			if got, err := apply(t, bases[name], second, len(blob)); err != nil || !bytes.Equal(got, blob) {
+				t.Fatal("the blob differs:", err)
+			}
+			for n := 0; n < len(second); n += 7 {
+				if _, err := apply(t, bases[name], second[:n], len(blob)); err == nil {
+					t.Errorf("%d of %d bytes are accepted", n, len(second))
+				}
+			}
+		})
+	}
+}
+
+// What can't be opened with a gain stays as it is, and the layer still has a delta.
+func TestMake_LeavesStreams(t *testing.T) {
+	old, next := archives(1)["gz"], archives(2)["gz"]
+	bomb := func(n int) []byte { return gzipped([]int{6}, append(text(uint64(n), 30_000), make([]byte, 20<<20)...)) }
+	for name, c := range map[string]struct {
+		base, tar []byte
+		scratch   int64
+	}{
+		"equal streams":   {old, slices.Concat(old, text(7, 50_000)), 1 << 30},
+		"a cut stream":    {old, next[:len(next)-9100], 1 << 30},
+		"too much text":   {bomb(1), append([]byte("tar"), bomb(2)...), 1 << 30},
+		"no space":        {old, next, 50_000},
+		"only false ones": {old, slices.Concat(bytes.Repeat([]byte("\x78\x01\x00\xff\xff\x00\x00"), 100_000), text(7, 50_000)), 1 << 30},
+	} {
+		o, s := options(), &Scratch{Dir: t.TempDir(), Limit: c.scratch}
+		o.Scratch = s.File
+		delta, _ := mustMake(t, c.base, c.tar, o)
+		if got, err := apply(t, c.base, delta, len(c.tar)); err != nil || !bytes.Equal(got, c.tar) {
+			t.Errorf("%s: the blob differs: %v", name, err)
+		}
+		if levelsOf(delta) != 0 || s.used.Load() != 0 {
+			t.Errorf("%s: %d levels, and %d bytes of files are left", name, levelsOf(delta), s.used.Load())
+		}
+	}
+}
+
+// A false list can't make a receiver unpack more than the bound.
+func TestApply_BoundsTheBase(t *testing.T) {
+	base := gzipped([]int{6}, make([]byte, 40<<20))
+	delta, blob := golden(t, "program")
+	list := headerSize + 16 + int(binary.BigEndian.Uint64(delta[len(magic)+9:]))
+	delta[list], delta[list+1] = 10|0x80, 0 // the stream after the gzip header
+	if _, err := apply(t, base, delta, len(blob)); !errors.Is(err, ErrDamaged) {
+		t.Error(err)
+	}
+}
+
+// FuzzStreams checks that what the search finds can be unpacked, and packed again.
+func FuzzStreams(f *testing.F) {
+	for _, file := range [][]byte{zipped(small[:300], small[:900]), gzipped([]int{1, 9}, small[:500], small[:700]), readFile(f, "war.base")} {
+		f.Add(file)
+	}
+	f.Fuzz(func(t *testing.T, file []byte) {
+		old, next := newSide(&memory{file}), newSide(&memory{file})
+		old.find(t.Context())
+		next.find(t.Context())
+		var temporary, parts files
+		if err := unpackLevel(t.Context(), old, next, &temporary, &parts, options()); errors.Is(err, reflate.ErrDeclined) {
+			return
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		var got bytes.Buffer
+		err := reflate.Join(t.Context(), whole(old.File), whole(parts[1]), &got, 1)
+		if err != nil || !bytes.Equal(got.Bytes(), file) {
+			t.Fatal("the file differs:", err)
+		}
+	})
+}

@@ -1,0 +1,166 @@
+package layerdelta
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+
+	"github.com/klauspost/compress/flate"
+)
+
+const (
+	// maxStreams bounds the streams of one level, and leastStream is the size from which one counts.
+	maxStreams  = 1 << 18
+	leastStream = 32
+	// maxStreamHeader is how far the search looks for the end of a gzip header.
+	maxStreamHeader = 1 << 10
+	// trialCost is what a start that is no stream takes from the budget at least.
+	trialCost = 256
+)
+
+// A span is a part of a file.
+type span struct{ at, size int64 }
+
+// A stream is a raw deflate stream in a file.
+type stream struct {
+	span
+	plain int64  // the size of its text
+	sum   uint32 // the CRC-32 of that
+}
+
+// findStreams returns the streams within some spans of a file, in order. It knows the starts of zip entries, gzip and
+// zlib, and confirms each by unpacking it. It ends when it has unpacked about budget bytes. Streams that it misses only
+// make a delta larger, so it reports no errors, and its rules may change.
+func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64) (found []stream) {
+	in, buf := newInflater(file), make([]byte, bufferSize)
+	for _, sp := range spans {
+		for at, end := sp.at, sp.at+sp.size; at < end && ctx.Err() == nil; {
+			n, _ := file.ReadAt(buf[:min(int64(len(buf)), end-at)], at)
+			last := n
+			if n == 0 {
+				return found
+			} else if n == len(buf) {
+				last -= maxStreamHeader
+			}
+			i := int64(0)
+			for ; i < int64(last); i++ {
+				if c := buf[i]; c != 'P' && c != 0x1f && c != 0x78 {
+					continue
+				}
+				header := streamHeader(buf[i:n])
+				if header == 0 {
+					continue
+				}
+				sum := crc32.NewIEEE()
+				s, err := in.inflate(ctx, span{at + i + header, end - at - i - header}, &bounded{sum, budget})
+				if budget -= max(s.size, s.plain, trialCost); budget < 0 || len(found) == maxStreams {
+					return found
+				} else if err != nil {
+					continue
+				}
+				if i += header + s.size - 1; s.size >= leastStream {
+					s.sum = sum.Sum32()
+					found = append(found, s)
+				}
+			}
+			at += i
+		}
+	}
+	return found
+}
+
+// streamHeader returns the size of the header with which b begins, if a deflate stream follows that. Otherwise it returns 0.
+func streamHeader(b []byte) int64 {
+	const hasSum, hasExtra, hasName, hasComment = 2, 4, 8, 16
+	le := binary.LittleEndian
+	switch {
+	case len(b) < leastStream:
+	case b[0] == 0x78 && b[1]&0x20 == 0 && binary.BigEndian.Uint16(b)%31 == 0: // zlib, as in debug sections
+		return 2
+	case string(b[:4]) == "PK\x03\x04" && le.Uint16(b[8:]) == 8:
+		return 30 + int64(le.Uint16(b[26:])) + int64(le.Uint16(b[28:]))
+	case string(b[:3]) == "\x1f\x8b\x08" && b[3] < 32:
+		b, n := b[:min(len(b), maxStreamHeader)], 10
+		if b[3]&hasExtra != 0 {
+			n += 2 + int(le.Uint16(b[n:]))
+		}
+		for _, flag := range []byte{hasName, hasComment} {
+			if b[3]&flag != 0 {
+				n += bytes.IndexByte(b[min(n, len(b)):], 0) + 1
+			}
+		}
+		return int64(n + int(b[3]&hasSum))
+	}
+	return 0
+}
+
+// An inflater unpacks the streams of a file.
+type inflater struct {
+	file  io.ReaderAt
+	in    *bufio.Reader
+	flate io.ReadCloser // it takes no byte from in that follows its stream
+	buf   []byte
+}
+
+func newInflater(file io.ReaderAt) *inflater {
+	in := bufio.NewReaderSize(nil, 8<<10)
+	return &inflater{file: file, in: in, flate: flate.NewReader(in), buf: make([]byte, 32<<10)}
+}
+
+// inflate writes the text of the stream with which a span begins. After an error, s says how far it came.
+func (f *inflater) inflate(ctx context.Context, within span, w io.Writer) (s stream, err error) {
+	section := io.NewSectionReader(f.file, within.at, max(within.size, 0))
+	f.in.Reset(section)
+	err = f.flate.(flate.Resetter).Reset(f.in, nil)
+	for err == nil {
+		var n int
+		n, err = f.flate.Read(f.buf)
+		s.plain += int64(n)
+		if _, werr := w.Write(f.buf[:n]); werr != nil || ctx.Err() != nil {
+			err = errors.Join(werr, context.Cause(ctx))
+		}
+	}
+	read, _ := section.Seek(0, io.SeekCurrent)
+	if s.span = (span{within.at, read - int64(f.in.Buffered())}); err == io.EOF {
+		return s, nil
+	}
+	return s, err
+}
+
+// writeList writes where some streams are.
+func writeList(w io.Writer, streams []stream) error {
+	var list []byte
+	end := int64(0)
+	for _, s := range streams {
+		list, end = binary.AppendUvarint(list, uint64(s.at-end)), s.at+s.size
+	}
+	_, err := w.Write(list)
+	return err
+}
+
+// unpackListed writes a file with each listed stream replaced by its text.
+func unpackListed(ctx context.Context, file File, list io.Reader, w io.Writer) error {
+	in, entries, at := newInflater(file), bufio.NewReader(list), int64(0)
+	for n := 0; ; n++ {
+		gap, err := binary.ReadUvarint(entries)
+		if err == io.EOF {
+			return copyAll(ctx, w, io.NewSectionReader(file, at, file.Size()-at))
+		} else if err != nil || gap > uint64(file.Size()-at) || n == maxStreams {
+			return fmt.Errorf("%w: its list of streams does not fit the base", ErrDamaged)
+		}
+		if _, err := io.CopyBuffer(struct{ io.Writer }{w}, io.NewSectionReader(file, at, int64(gap)), in.buf); err != nil {
+			return err
+		}
+		at += int64(gap)
+		s, err := in.inflate(ctx, span{at, file.Size() - at}, w)
+		if err != nil {
+			return fmt.Errorf("unpacking the stream at byte %d of the base: %w", at, err)
+		}
+		at += s.size
+	}
+}

@@ -1,0 +1,99 @@
+package deltas
+
+import (
+	"context"
+	"time"
+
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+
+	"github.com/fanout-io/fanout/internal/delta/layerdelta"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+const (
+	// maxBases bounds the bases for which a layer asks for a delta.
+	maxBases = 3
+	// A layer waits for another one that is arriving if that has worthWaiting of its content. It looks every basePoll,
+	// and gives up when the other one has made no progress for baseStall.
+	worthWaiting        = 0.5
+	basePoll, baseStall = 250 * time.Millisecond, time.Minute
+)
+
+// choose returns the best bases that this site's registry has. It may wait for one that is arriving.
+func (a *attempt) choose(ctx context.Context) (bases []candidate, err error) {
+	a.SetStep(transferv1.DeltaStep_DELTA_STEP_BASE)
+	target, due := layerOf(a.Request), a.answerDue()
+	err = a.ask(ctx, due, func(ctx context.Context) (err error) {
+		_, err = a.sketches.obtain(ctx, target, func() (layerdelta.Sketch, error) {
+			answer, err := a.askSource(ctx, a.Source, a.offerRequest(transfer.Delta{Target: target.Digest, TargetSize: target.Size}))
+			return answer.GetSketch(), err
+		})
+		return err
+	})
+	if own, _ := a.Left(); err != nil || own == 0 {
+		return nil, err
+	}
+	sketching, cancel := ctx, func() {}
+	if a.rate > 0 {
+		sketching, cancel = context.WithDeadline(ctx, due)
+	}
+	defer cancel()
+	// The attempt at an unrelated base only compresses the layer better, and urgent work has no time for that.
+	onlyAlike := a.rate > 0 && a.Priority() == transferv1.Priority_PRIORITY_URGENT && a.sketches.get(target.Digest) != nil
+	for _, c := range a.candidates(ctx, sketching, a.Request) {
+		if onlyAlike && c.similarity == 0 && c.Sketch != nil {
+			continue
+		}
+		if a.localSize(ctx, c.layer) == c.Size || len(bases) == 0 && a.awaitBase(ctx, c) {
+			if bases = append(bases, c); len(bases) == maxBases {
+				break
+			}
+		}
+	}
+	return bases, context.Cause(ctx)
+}
+
+// awaitBase waits for a candidate that this site is fetching, if that pays, and reports whether the registry has it then.
+// So of many similar layers, one travels whole.
+func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
+	f, arriving := a.flightOf(c.Digest)
+	own, _ := a.Left()
+	priority, left := a.Content.Refs.Priority(catalog.Ref{Repository: f.Request.Repository, Tag: f.Request.Tag})
+	if !arriving || f.Queued || left == 0 || priority < a.Priority() || f.Size-f.Have > 2*own ||
+		c.similarity < worthWaiting || a.expect(c) > own/2 || !a.waitFor(c.Digest) {
+		return false
+	}
+	defer a.waitFor("")
+	for moved := time.Now(); time.Since(moved) < baseStall && wait.Sleep(ctx, basePoll); {
+		before := f.Have
+		if f, arriving = a.flightOf(c.Digest); f.Have > before || f.Rate > 0 || a.attemptFor(c.Digest) != nil {
+			moved = time.Now()
+		}
+		if a.extendPatience(0); (!arriving || f.Have == f.Size) && a.localSize(ctx, c.layer) == c.Size {
+			return true
+		} else if !arriving {
+			break
+		}
+	}
+	return false
+}
+
+// waitFor notes the layer for which this attempt waits, or none. It refuses a layer that waits for this one.
+func (a *attempt) waitFor(digest string) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for other := a.attempts[digest]; other != nil; other = a.attempts[other.awaited] {
+		if other == a {
+			return false
+		}
+	}
+	a.awaited = digest
+	return true
+}
+
+// expect returns the size of the delta from a base, by their sketches.
+func (a *attempt) expect(c candidate) int64 {
+	return int64((1 - c.similarity) * float64(a.Request.Size))
+}

@@ -1,0 +1,151 @@
+package deltas
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/delta/layerdelta"
+	"github.com/fanout-io/fanout/internal/names/tagorder"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+const (
+	// maxImages bounds the earlier images of a repository whose layers are candidates, and maxEarlier those layers.
+	maxImages, maxEarlier = 8, 64
+	// maxRecords bounds the records of a repository that are read for that, and maxTags the tags of the registry.
+	maxRecords, maxTags = 256, 1000
+)
+
+// earlierLayers returns layers of the other images that this site has of a blob's repository: the likeliest base of each
+// image, then the second likeliest of each, and so on. They are candidates even if they have no sketch yet.
+func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found []layer) {
+	local, target := s.Content.Local, layerOf(req).Blob
+	images := s.imagesOf(req.Root)
+	at := slices.IndexFunc(images, func(m layerdelta.Image) bool { return slices.Contains(m.Layers, target) })
+	if at < 0 {
+		return nil
+	}
+	roots := s.catalogImages(req)
+	if roots == nil {
+		roots = s.registryImages(ctx, req)
+	}
+	next, rank := images[at], map[string]int{}
+	for _, root := range roots {
+		olds, _ := layerdelta.Images(root, next.Platform, func(digest string) ([]byte, error) {
+			m, _ := local.ReadManifest(ctx, req.Repository, digest)
+			return m.Content, nil
+		})
+		for _, old := range olds {
+			for i, b := range layerdelta.Candidates(old, next, slices.Index(next.Layers, target)) {
+				if _, seen := rank[b.Digest]; !seen {
+					rank[b.Digest], found = i, append(found, layer{Blob: b, Repository: req.Repository, Root: root})
+				}
+			}
+		}
+	}
+	slices.SortStableFunc(found, func(a, b layer) int { return cmp.Compare(rank[a.Digest], rank[b.Digest]) })
+	return found[:min(len(found), maxEarlier)]
+}
+
+// imagesOf returns the images under a root that is being published or fetched, so that the store has its manifests.
+func (s *Site) imagesOf(root string) []layerdelta.Image {
+	images, _ := layerdelta.Images(root, "", func(digest string) ([]byte, error) {
+		m, _ := s.Content.Local.Store.PeekManifest(digest)
+		return m.Content, nil
+	})
+	return images
+}
+
+// catalogImages returns the other published images that this site has of a repository: those of the same tag, and then
+// the newest first.
+func (s *Site) catalogImages(req transfer.Request) (roots []string) {
+	local, snap := s.Content.Local, s.Content.Desired.Catalog()
+	own, _ := snap.Get(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
+	for _, rec := range append([]*catalogv1.Record{own}, recentRecords(snap, req.Repository)...) {
+		var digests []string
+		for _, t := range slices.Backward(catalog.Content(rec)) {
+			digests = append(digests, t.Descriptor.GetDigest())
+		}
+		if st, err := s.Content.Refs.Stored(catalog.RefOf(rec)); err == nil && st.Base != "" {
+			digests = append(digests, st.Base)
+		}
+		if rec == own {
+			digests = append(digests, rec.GetHistory()...)
+		}
+		for _, digest := range digests {
+			has, _ := local.Store.MayHold(req.Repository, digest)
+			held, _ := local.Registry.HasHold(req.Repository, digest)
+			if digest == req.Root || slices.Contains(roots, digest) || !has && !held && !(rec == own && s.isImported(req.Repository, digest)) {
+				continue
+			}
+			if roots = append(roots, digest); len(roots) == maxImages {
+				return roots
+			}
+		}
+	}
+	return roots
+}
+
+// isImported reports whether a repository has the top layer of an image without its manifest, as a disk brings it.
+func (s *Site) isImported(repo, root string) bool {
+	return slices.ContainsFunc(s.imagesOf(root), func(m layerdelta.Image) bool {
+		has, _ := s.Content.Local.Store.HasBlob(repo, m.Layers[len(m.Layers)-1].Digest)
+		return has
+	})
+}
+
+// recentRecords returns the records of a repository that have changed last, the newest image first.
+func recentRecords(snap *catalog.Snapshot, repo string) (records []*catalogv1.Record) {
+	type entry struct {
+		ref      catalog.Ref
+		revision uint64
+	}
+	var recent []entry
+	trim := func() {
+		slices.SortFunc(recent, func(a, b entry) int { return cmp.Compare(b.revision, a.revision) })
+		recent = recent[:min(len(recent), maxRecords)]
+	}
+	for ref, revision := range snap.Refs(repo) {
+		if catalog.SignedDigest(ref.Tag) != "" {
+			continue
+		}
+		if recent = append(recent, entry{ref, revision}); len(recent) == 8*maxRecords {
+			trim()
+		}
+	}
+	trim()
+	for _, e := range recent {
+		if rec, _ := snap.Get(e.ref); !catalog.Tombstone(rec) {
+			records = append(records, rec)
+		}
+	}
+	slices.SortFunc(records, catalog.CompareAge)
+	return records
+}
+
+// registryImages returns images that the registry had before its agent: that of the tag, and then the highest versions.
+func (s *Site) registryImages(ctx context.Context, req transfer.Request) (roots []string) {
+	reg := s.Content.Local.Registry
+	var tags []string
+	for tag, err := range reg.Tags(ctx, req.Repository) {
+		if err != nil || len(tags) == maxTags {
+			break
+		}
+		tags = append(tags, tag)
+	}
+	if tags == nil {
+		return nil
+	}
+	tags = slices.DeleteFunc(tags, func(tag string) bool { return tag == req.Tag || catalog.SignedDigest(tag) != "" })
+	slices.SortFunc(tags, func(a, b string) int { return tagorder.Compare(b, a) })
+	for _, tag := range append([]string{req.Tag}, tags[:min(len(tags), maxBases)]...) {
+		if d, err := reg.Resolve(ctx, req.Repository, tag); err == nil && d.GetDigest() != req.Root {
+			roots = append(roots, d.GetDigest())
+		}
+	}
+	return roots
+}

@@ -1,0 +1,44 @@
+package store
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+
+	bolt "go.etcd.io/bbolt"
+)
+
+// AddSketch stores a description of a layer's content, and keeps only the newest most of them. This is a cache.
+func (s *Store) AddSketch(sketch []byte, most int) error {
+	err := s.cache.update("cache.sketches.put", func(tx *bolt.Tx) error {
+		b := tx.Bucket(bucketSketches)
+		n, err := b.NextSequence()
+		c := b.Cursor()
+		for k, _ := c.First(); err == nil && len(k) == 8 && binary.BigEndian.Uint64(k)+uint64(most) <= n; k, _ = c.First() {
+			err = c.Delete()
+		}
+		if err != nil {
+			return err
+		}
+		return b.Put(binary.BigEndian.AppendUint64(nil, n), sketch)
+	})
+	if err != nil {
+		return fmt.Errorf("storing a sketch: %w", err)
+	}
+	return nil
+}
+
+// Sketches returns what AddSketch has stored, the oldest first.
+func (s *Store) Sketches() (all [][]byte, err error) {
+	err = s.cache.view("cache.sketches.list", func(tx *bolt.Tx) error {
+		all = nil
+		return tx.Bucket(bucketSketches).ForEach(func(_, v []byte) error {
+			all = append(all, bytes.Clone(v))
+			return nil
+		})
+	})
+	if err != nil {
+		return nil, fmt.Errorf("reading sketches: %w", err)
+	}
+	return all, nil
+}
