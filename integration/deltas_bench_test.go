@@ -23,9 +23,9 @@ import (
 )
 
 var (
-	deltasDir  = flag.String("deltas.dir", "", "BenchmarkDeltas: the directory that testdata/updates.sh has filled")
-	deltasMbit = flag.Float64("deltas.mbit", 10, "BenchmarkDeltas: the rate of each link in Mbit/s")
-	deltasMode = flag.String("deltas.mode", "auto", "BenchmarkDeltas: the agents' key delta: auto, always or never")
+	deltasDir  = flag.String("deltas.dir", "", "BenchmarkDeltas and BenchmarkHistory: the directory that testdata/updates.sh has filled")
+	deltasMbit = flag.Float64("deltas.mbit", 10, "BenchmarkDeltas and BenchmarkHistory: the rate of each link in Mbit/s")
+	deltasMode = flag.String("deltas.mode", "auto", "BenchmarkDeltas and BenchmarkHistory: the agents' key delta: auto, always or never")
 )
 
 // BenchmarkDeltas measures what real updates cost on the links from headquarters to a province and on to a city.
@@ -35,16 +35,7 @@ var (
 //	go test ./integration -run '^$' -bench '^BenchmarkDeltas$/./docker' -benchtime 1x -timeout 2h \
 //		-args -deltas.dir /tmp/updates
 func BenchmarkDeltas(b *testing.B) {
-	switch {
-	case *deltasDir == "":
-		b.Skip("this benchmark needs -deltas.dir: see testdata/updates.sh")
-	case os.Geteuid() != 0:
-		b.Skip("this benchmark makes network namespaces, which needs root")
-	case *deltasMbit <= 0:
-		b.Fatal("-deltas.mbit must be above 0")
-	case !slices.Contains([]string{"auto", "always", "never"}, *deltasMode):
-		b.Fatal("-deltas.mode must be auto, always or never")
-	}
+	checkDeltaFlags(b)
 	blobs, err := filepath.Glob(filepath.Join(*deltasDir, "*", "new.*.gz"))
 	if err != nil || len(blobs) == 0 {
 		b.Fatalf("%s has no updates: run testdata/updates.sh for it", *deltasDir)
@@ -53,10 +44,18 @@ func BenchmarkDeltas(b *testing.B) {
 	for _, blob := range blobs {
 		dir, builder := filepath.Dir(blob), strings.Split(filepath.Base(blob), ".")[1]
 		b.Run(filepath.Base(dir)+"/"+builder, func(b *testing.B) {
-			old, next := updateImage(b, filepath.Join(dir, "old."+builder+".gz")), updateImage(b, blob)
+			base := filepath.Join(dir, "old."+builder+".gz")
+			ref, layers := "team/app:2", []string{blob}
+			switch filepath.Base(dir) {
+			case "other_repo":
+				ref = "team/billing:1"
+			case "new_step":
+				layers = []string{base, blob}
+			}
+			old, next := updateImage(b, base), updateImage(b, layers...)
 			var cost updateCost
 			for b.Loop() {
-				cost = newUpdateLine(b, old).update(next)
+				cost = newUpdateLine(b, old).update(ref, next)
 			}
 			b.ReportMetric(0, "ns/op") // most of that is the setup
 			b.ReportMetric(float64(cost.layer), "B/layer")
@@ -74,9 +73,22 @@ func BenchmarkDeltas(b *testing.B) {
 	}
 }
 
+func checkDeltaFlags(b *testing.B) {
+	switch {
+	case *deltasDir == "":
+		b.Skip("this benchmark needs -deltas.dir: see testdata/updates.sh")
+	case os.Geteuid() != 0:
+		b.Skip("this benchmark makes network namespaces, which needs root")
+	case *deltasMbit <= 0:
+		b.Fatal("-deltas.mbit must be above 0")
+	case !slices.Contains([]string{"auto", "always", "never"}, *deltasMode):
+		b.Fatal("-deltas.mode must be auto, always or never")
+	}
+}
+
 // updateCost is the result of one update.
 type updateCost struct {
-	layer   int64    // the size of the new layer
+	layer   int64    // the size of the top layer
 	links   [2]int64 // all bytes that arrived at the province and at the city, with the headers of their packets
 	seconds float64  // from the start of the push until the city shows the image
 }
@@ -93,18 +105,22 @@ func medianCost(costs []updateCost, value func(updateCost) float64) float64 {
 	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
 }
 
-// updateImage returns an image whose only layer is a gzip file, byte for byte.
-func updateImage(b *testing.B, file string) ggcr.Image {
-	layer, err := tarball.LayerFromFile(file)
-	if err != nil {
-		b.Fatal(err)
-	}
+// updateLayers spares updateImage from hashing a file again.
+var updateLayers = map[string]ggcr.Layer{}
+
+// updateImage returns an image whose layers are gzip files, byte for byte.
+func updateImage(b *testing.B, files ...string) ggcr.Image {
 	img, err := mutate.ConfigFile(empty.Image, &ggcr.ConfigFile{
 		OS: "linux", Architecture: "amd64", RootFS: ggcr.RootFS{Type: "layers"},
 		Config: ggcr.Config{Env: []string{"PATH=/usr/bin:/bin"}, Cmd: []string{"app"}},
 	})
-	if err == nil {
-		img, err = mutate.Append(img, mutate.Addendum{Layer: layer, History: ggcr.History{CreatedBy: "COPY /out /"}})
+	for _, file := range files {
+		if err == nil && updateLayers[file] == nil {
+			updateLayers[file], err = tarball.LayerFromFile(file)
+		}
+		if err == nil {
+			img, err = mutate.Append(img, mutate.Addendum{Layer: updateLayers[file], History: ggcr.History{CreatedBy: "COPY /out /"}})
+		}
 	}
 	if err != nil {
 		b.Fatal(err)
@@ -112,14 +128,15 @@ func updateImage(b *testing.B, file string) ggcr.Image {
 	return img
 }
 
+func newDeltaLine(b *testing.B) *line {
+	l := newLine(b, wan{*deltasMbit, 20 * time.Millisecond, 0}, "delta: "+*deltasMode)
+	l.attach()
+	return l
+}
+
 // newUpdateLine returns three sites that have an image as team/app:1.
 func newUpdateLine(b *testing.B, old ggcr.Image) *line {
-	var keys []string
-	if *deltasMode != "auto" {
-		keys = append(keys, "delta: "+*deltasMode)
-	}
-	l := newLine(b, wan{*deltasMbit, 20 * time.Millisecond, 0}, keys...)
-	l.attach()
+	l := newDeltaLine(b)
 	// The old image would need minutes on the links, so each registry gets it directly, headquarters last.
 	for _, pid := range slices.Backward(l.pids[:]) {
 		l.pushIn(pid, "team/app:1", old)
@@ -139,9 +156,8 @@ func (l *line) pushIn(pid int, ref string, img ggcr.Image) {
 	}
 }
 
-// update pushes an image to headquarters as team/app:2, and measures its delivery.
-func (l *line) update(img ggcr.Image) updateCost {
-	const ref = "team/app:2"
+// update pushes an image to headquarters, and measures its delivery.
+func (l *line) update(ref string, img ggcr.Image) updateCost {
 	digest, err := img.Digest()
 	if err != nil {
 		l.b.Fatal(err)
@@ -150,7 +166,8 @@ func (l *line) update(img ggcr.Image) updateCost {
 	if err != nil {
 		l.b.Fatal(err)
 	}
-	cost := updateCost{layer: manifest.Layers[0].Size}
+	top := manifest.Layers[len(manifest.Layers)-1]
+	cost := updateCost{layer: top.Size}
 	began, before := time.Now(), [2]int64{l.arrived[0].Load(), l.arrived[1].Load()}
 	l.pushIn(l.pids[0], ref, img)
 	cost.seconds = l.await(began, ref, digest.String())
@@ -160,7 +177,7 @@ func (l *line) update(img ggcr.Image) updateCost {
 		cost.links[i] = arrived.Load() - before[i]
 	}
 	for _, pid := range l.pids[1:] {
-		if err := verifyBlobIn(pid, "team/app@"+manifest.Layers[0].Digest.String()); err != nil {
+		if err := verifyBlobIn(pid, strings.Split(ref, ":")[0]+"@"+top.Digest.String()); err != nil {
 			l.b.Fatal(err)
 		}
 	}

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # updates.sh DIR [PAIR...] builds real updates of image layers for BenchmarkDeltas: DIR/PAIR/{old,new}.tar, and
-# {old,new}.BUILDER.gz for each builder in BUILDERS. It keeps what it has finished, so it can be run again.
-# It needs Debian 12 on amd64, Go 1.26 (whose gzip is Docker's), npm, micromamba, python3, pigz and 6 GB of disk.
+# {old,new}.BUILDER.gz for each builder in BUILDERS. The name "history" stands for DIR/history.txt, which
+# BenchmarkHistory reads. The script keeps what it has finished, so it can be run again.
+# It needs Debian 12 on amd64, Go 1.26 (whose gzip is Docker's), npm, a JDK, micromamba, python3, pigz and 10 GB of disk.
 # Debian's archive drops old versions, so its packages are pinned by suite. DIR/.layers/*.txt lists their versions.
 set -euo pipefail
 dir=$(realpath -m "${1:?usage: updates.sh DIR [PAIR...]}") && shift
@@ -24,14 +25,74 @@ api_10     api,2024-11-01        api,2025-02-01
 next_6m    next,2025-01-23       next,2025-07-23
 py         debian,py,bookworm    debian,py,security
 srv        debian,srv,bookworm   debian,srv,security
-trixie     debian,base,bookworm  debian,base,trixie'
+trixie     debian,base,bookworm  debian,base,trixie
+go_line    program,0.22.1,1      program,0.22.1,2
+web_gz     web,5.17.0,gz         web,5.17.1,gz
+boot       service,boot,1        service,boot,2
+war        service,war,1         service,war,2
+shaded     service,shaded,1      service,shaded,2
+boot_dep   service,boot,1        service,boot,2,security
+maven      maven,3.9.8           maven,3.9.9
+closure    package,google-closure-compiler-java,20261011.0.0  package,google-closure-compiler-java,20261015.0.0
+allure_p   package,allure-commandline,2.43.0  package,allure-commandline,2.44.0
+allure_m   package,allure-commandline,2.34.1  package,allure-commandline,2.44.0
+jre        debian,jre,bookworm   debian,jre,security
+other_repo service,boot,1        service,boot,3,other
+new_step   debian,base,bookworm  upgraded'
 
 crane() { GOBIN=$root/usr/bin go install -ldflags='-s -w' "github.com/google/go-containerregistry/cmd/crane@v$1"; }
 conda() {
 	micromamba create -qy -p "$work/conda" --no-deps --override-channels -c conda-forge "$1=$2"
 	install -D -t "$root/usr/bin" "$work/conda/bin/${1#kubernetes-}" && rm -r "$work/conda"
 }
-web() { mkdir "$root/www" && cd "$work" && tar -xmf "$(npm pack -s "swagger-ui-dist@$1")" -C "$root/www" --strip 1; }
+maven() {
+	micromamba create -qy -p "$work/conda" --no-deps --override-channels -c conda-forge "maven=$1"
+	cp -rL "$work/conda/opt" "$root" && rm -r "$work/conda"
+}
+package() { mkdir "$root/www" && cd "$work" && tar -xmf "$(npm pack -s "$1@$2")" -C "$root/www" --strip 1; }
+
+# web unpacks a web bundle. With $2, its scripts are there only as Node.js compresses them.
+web() {
+	package swagger-ui-dist "$1"
+	[[ -z ${2-} ]] || node -e 'for (const f of process.argv.slice(1)) {
+		fs.writeFileSync(f + ".gz", zlib.gzipSync(fs.readFileSync(f), {level: 9})); fs.rmSync(f); }' "$root"/www/*.js
+}
+
+# program builds a Go program with debug sections from crane's commands of the release $1. Version $2 has that many checks.
+program() {
+	mkdir -p "$work/program-$1" && cd "$work/program-$1"
+	{
+		echo 'package main; import ("os"; "github.com/google/go-containerregistry/cmd/crane/cmd"); func main() {'
+		for i in $(seq "$2"); do echo "if os.Getenv(\"STOP_$i\") != \"\" { os.Exit($i) }"; done
+		echo 'if cmd.Root.Execute() != nil { os.Exit(1) } }'
+	} >main.go
+	[[ -e go.sum ]] || { echo 'module program' >go.mod && go get "github.com/google/go-containerregistry@v$1" && go mod tidy; }
+	go build -o "$root/usr/bin/app"
+}
+
+# service builds version $2 of a Java service from Debian's libraries. Its own code is a class and the classes of
+# commons-lang3. $1 is its form: boot stores its jars, war compresses them again, and shaded unpacks them. With $3
+# "security" the libraries have their updates, and with "other" it is another service, which does without Netty.
+service() {
+	local suite=bookworm build=$work/service deb one
+	[[ ${3-} != security ]] || suite=security
+	rm -rf "$build" && mkdir -p "$build"/{debs,classes,lib} && cd "$build"
+	for deb in $(debs lib{tomcat10-embed,spring-web-servlet,spring-jdbc,jackson2-databind,logback,netty,guava,bcprov,commons-lang3}-java); do
+		[[ $deb != *-java_* || ${3-}$deb = otherlibnetty* ]] || dpkg-deb -x "$work/debs/$deb" debs
+	done
+	find debs -type f -name '*.jar' -exec cp -pt lib {} +
+	echo "public class Price { static long of(long n) { return n > $2 ? n * 95 : n * 100; } }" >Price.java
+	for one in lib/commons-lang3*.jar; do unzip -qo "$one" -d classes && rm "$one"; done
+	javac -d classes Price.java && find classes -exec touch -d "2025-08-0$2" {} +
+	jar cfM "lib/service-1.$2.jar" -C classes .
+	case $1 in
+	boot) jar cfM0 "$root/app.jar" lib ;;
+	war) jar cfM "$root/app.war" lib ;;
+	shaded)
+		for one in lib/*.jar; do unzip -qn "$one" -d classes; done
+		find classes -type d -exec touch -d "2025-08-0$2" {} + && jar cfM "$root/app.jar" -C classes . ;;
+	esac
+}
 
 # modules installs the versions that were the newest on the day $1, of the dependencies too.
 modules() {
@@ -60,11 +121,15 @@ debs() {
 # archive prints a source for the suite $2, at the address from which this machine takes the suite $1.
 archive() { apt-get indextargets --format "deb \$(REPO_URI) $2 main" "Codename: $1" 'Origin: Debian' | sort -u; }
 
+base=('?essential' '?priority(required)' apt usr-is-merged)
+
 # debian unpacks a minimal system, or what "apt-get install" adds to it. It runs no scripts of the packages.
 debian() {
-	local suite=$2 base=('?essential' '?priority(required)' apt usr-is-merged) info=$root/var/lib/dpkg/info more deb
+	local suite=$2 info=$root/var/lib/dpkg/info more deb
 	case $1 in
 	py) more=(python3 python3-numpy python3-pip) ;;
+	jre) more=(openjdk-17-jre-headless) ;;
+	node) more=(nodejs) ;;
 	srv) more=(nginx php8.2-fpm php8.2-pgsql php8.2-mysql postgresql-client mariadb-client) ;;
 	esac
 	debs "${base[@]}" >"$work/base"
@@ -80,6 +145,15 @@ debian() {
 	cat "$info"/*.control >"$info/../status" && rm "$info"/*.control
 	[[ $1 != py ]] || python3 -m compileall -qq -s "$root" -p / "$root"/usr/lib/python3* || true
 	find "$root" -type d -exec touch {} +
+}
+
+# upgraded unpacks what "apt-get upgrade" writes on the minimal system.
+upgraded() {
+	local deb
+	suite=bookworm debs "${base[@]}" >"$work/base"
+	for deb in $(suite=security debs "${base[@]}" | comm -13 "$work/base" -); do
+		dpkg-deb -x "$work/debs/$deb" "$root"
+	done
 }
 
 # layer builds the layer $1 as if on the day $2, which becomes the time of each file that the build writes.
@@ -111,11 +185,15 @@ with gzip.GzipFile("", "wb", 6, sys.stdout.buffer, 0) as w: shutil.copyfileobj(s
 	go get github.com/klauspost/pgzip@v1.3.0 github.com/klauspost/compress@v1.20.3 && go build
 )
 
-# place links the layer $3 into the pair $1 as its side $2, both plain and as $builder compresses it.
+# compress writes the layer $1 as $builder compresses it.
+compress() {
+	[[ -e $layers/$1.$builder.gz ]] || { "gz_$builder" <"$layers/$1.tar" >"$work/part"; mv "$work/part" "$layers/$1.$builder.gz"; }
+}
+
+# place links the layer $3 into the pair $1 as its side $2, both plain and compressed.
 place() {
-	local gz=$layers/$3.$builder.gz
-	[[ -e $gz ]] || { "gz_$builder" <"$layers/$3.tar" >"$work/part"; mv "$work/part" "$gz"; }
-	mkdir -p "$dir/$1" && ln -f "$layers/$3.tar" "$dir/$1/$2.tar" && ln -f "$gz" "$dir/$1/$2.$builder.gz"
+	compress "$3" && mkdir -p "$dir/$1"
+	ln -f "$layers/$3.tar" "$dir/$1/$2.tar" && ln -f "$layers/$3.$builder.gz" "$dir/$1/$2.$builder.gz"
 }
 for builder in ${BUILDERS:-docker crane podman zlib pigz}; do
 	while read -r pair old new; do
@@ -125,3 +203,22 @@ for builder in ${BUILDERS:-docker crane podman zlib pigz}; do
 		echo "$pair $builder"
 	done <<<"$pairs"
 done
+
+# The history has ten releases of three services. A line has a ref and its layers. The Java service is Allure, whose
+# releases update their libraries. The others update theirs in release 6. Release 9 has Debian's security updates.
+[[ $# = 0 || " $* " = *" history "* ]] || exit 0
+builder=docker allure=(- 2.36.0 2.37.0 2.38.0 2.38.1 2.39.0 2.40.0 2.41.0 2.42.0 2.43.0 2.44.0)
+for n in {1..10}; do
+	system=bookworm commands=0.21.0 modules=2024-11-01
+	((n < 6)) || commands=0.22.1 modules=2025-02-01
+	((n < 9)) || system=security
+	for image in "java debian,jre,$system package,allure-commandline,${allure[n]}" "go program,$commands,$n" \
+		"node debian,node,$system api,$modules web,5.17.$((n - 1))"; do
+		printf 'shop/%s:%d' "${image%% *}" "$n"
+		for one in "debian,base,$system" ${image#* }; do
+			layer "$one" "2025-09-$((n + 10)) 10:00:00 UTC" >&2 && compress "$one"
+			printf ' .layers/%s.docker.gz' "$one"
+		done
+		echo
+	done
+done >"$work/history" && mv "$work/history" "$dir/history.txt"
