@@ -55,10 +55,10 @@ func (a *Agent) buildLinks() error {
 	}
 	a.links = &traffic.Site{
 		Config: a.Config, Env: a.env, Node: a.member, Meter: a.meter, Capacity: a.sites.Fetcher.LinkRate, Logger: a.Logger,
-		Backlog:  &traffic.Backlog{Refs: a.refs, Desired: a.desired, Store: a.Store.Store, Spared: a.deltas.Spared},
-		Measured: &traffic.Capacity{Measurer: a.sites.Fetcher, Store: a.Store.Store, Env: a.env},
-		Limits:   func() (download, upload int64) { return bits(a.download), bits(a.upload) },
+		Backlog: &traffic.Backlog{Refs: a.refs, Desired: a.desired, Store: a.Store.Store, Saving: a.deltas.Saving},
+		Stored:  &traffic.StoredRate{Fetcher: a.sites.Fetcher, Store: a.Store, Env: a.env},
+		Limits:  func() (download, upload int64) { return bits(a.download), bits(a.upload) },
 	}
-	a.links.Measured.Restore()
+	a.links.Stored.Restore()
 	return a.Metrics.Register(a.links)
 }

@@ -81,6 +81,20 @@ func TestDelta_Bases(t *testing.T) {
 			hq.pushByDigest("prod/web", old)
 			gd.push("prod/web:old", old)
 		}},
+		"another repository, from a disk": {before: func(hq, gd *site) {
+			hq.stopLink("hq/gd")
+			digest := hq.push("base/os:1", registrytest.NewImage(3, system[:mib/3]))
+			time.Sleep(5 * time.Second)
+			disk, _ := hq.exportSeed("hq/gd")
+			gd.importSeed(disk)
+			hq.applyBudget("{groups: [hq/gd], link: [{rate: 1Gbps}]}", gd)
+			gd.shows("base/os:1", digest)
+		}},
+		"a layer that a purged image has shared": {before: func(hq, _ *site) {
+			hq.quiet("base/leak:1", hq.push("base/leak:1", registrytest.NewImage(3, system, unrelated)))
+			hq.quiet("base/os:1", hq.push("base/os:1", old))
+			hq.purge("base/leak:1")
+		}},
 		"a purged image is none": {whole: true, before: func(hq, _ *site) {
 			hq.quiet("prod/web:1", hq.push("prod/web:1", old))
 			hq.purge("prod/web:1")
@@ -105,6 +119,54 @@ func TestDelta_Bases(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// TestDelta_UrgentStopsWaiting: a layer that waits for its base stops that when it becomes urgent.
+func TestDelta_UrgentStopsWaiting(t *testing.T) { inWorld(t, testDeltaUrgentStopsWaiting) }
+
+func testDeltaUrgentStopsWaiting(t *testing.T) {
+	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
+	hq, gd, old := sites["hq"], sites["gd"], registrytest.Bytes(1, 2*mib)
+	time.Sleep(5 * time.Second)
+	hq.applyBudget("{groups: [hq/gd], link: [{rate: 100kbps}], urgentExceeds: true}", gd)
+	hq.push("app/web:1", registrytest.NewImage(1, old))
+	time.Sleep(5 * time.Second)
+	digest := hq.push("app/web:2", registrytest.NewImage(2, append([]byte("new"), old...)))
+	time.Sleep(10 * time.Second)
+	hq.whySays("app/web:2", "gd", "waiting for a base")
+	began := time.Now()
+	_, err := hq.publishes(&adminv1.PublishRequest{Ref: "app/web:2", Urgent: true})
+	must(t, err)
+	if gd.shows("app/web:2", digest); time.Since(began) > 10*time.Second {
+		t.Errorf("the urgent image took %v", time.Since(began))
+	}
+}
+
+// TestDelta_OneLargeStream: "auto" waits for the delta of a layer in which no compressed byte is the same. A site without
+// the space to unpack it gets version 1.
+func TestDelta_OneLargeStream(t *testing.T) { inWorld(t, testDeltaOneLargeStream) }
+
+func testDeltaOneLargeStream(t *testing.T) {
+	sites := start(t, spec{name: "hq", group: "hq", fake: true}, spec{name: "gd", group: "hq/gd", extra: "limits: {download: 40Mbps}\n"},
+		spec{name: "hn", group: "hq/hn", extra: deltaAlways + "limits: {deltaScratch: 1MiB}\n"})
+	hq, gd, hn := sites["hq"], sites["gd"], sites["hn"]
+	hq.faulty.AddFault(harbortest.Fault{Match: func(r *http.Request) bool {
+		if r.Method == http.MethodGet && strings.Contains(r.URL.Path, "/blobs/") {
+			time.Sleep(time.Second)
+		}
+		return false
+	}})
+	for version := 1; version <= 2; version++ {
+		ref := fmt.Sprint("app/web:", version)
+		digest := hq.push(ref, registrytest.NewImage(1, append(jarLayer(version), registrytest.Bytes(2, mib/8)...)))
+		_, err := hq.publishes(&adminv1.PublishRequest{Ref: ref})
+		must(t, err)
+		hq.quiet(ref, digest)
+	}
+	const deltaBytes = `fanout_transfer_link_bytes_total{reason="delta"}`
+	if sum(layersRebuilt, gd, hn) != 2 || sum(deltaBytes, gd) > 5000 || sum(wholeBytes, gd) > sum(wholeBytes, hn) {
+		t.Errorf("%v layers were rebuilt, from %v and %v bytes", sum(layersRebuilt, gd, hn), sum(deltaBytes, gd), sum(deltaBytes, hn))
 	}
 }
 
@@ -208,9 +270,10 @@ func testDeltaCountsBytes(t *testing.T) {
 
 	hq.stopLink("hq/gd")
 	publish("app/web:3", append([]byte("newer"), old...))
+	publish("app/web:4", registrytest.Bytes(2, mib))
 	time.Sleep(5 * time.Second)
-	if n := gd.agent.links.Own(false).GetBacklog()[0].GetBytes(); n == 0 || n > mib/4 {
-		t.Errorf("the backlog is %d bytes", n)
+	if n := gd.agent.links.Own(false).GetBacklog()[0].GetBytes(); n <= mib || n > mib+mib/4 {
+		t.Errorf("the backlog of an update and of a new layer is %d bytes", n)
 	}
 }
 

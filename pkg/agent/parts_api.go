@@ -44,7 +44,7 @@ func (a *Agent) buildAdmin() (err error) {
 		Peers: a.Peers, Issuer: authority, Router: a.router, Overview: a.overview, Desired: a.desired, Refs: a.refs,
 		Explainer: a.explainer, Faults: a.faults, Fetcher: a.sites.Fetcher, Spool: a.Store.Spool(),
 		Registry: a.registry, Checks: a.Checks, Webhooks: a.webhooks, Publisher: a.publisher,
-		Missing: a.missing, Existing: &a.history.Existing, SparedShare: a.deltas.SparedShare,
+		Missing: a.missing, Existing: &a.history.Existing, ImageSaving: a.deltas.ImageSaving,
 	}
 	a.expiry = &expiry.Collector{
 		Config: a.Config, Node: a.member, Refs: a.refs, Registry: a.registry, Store: a.Store, Names: a.Names,

@@ -8,13 +8,13 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// AddSketch stores a description of a layer's content, and keeps only the newest most of them. This is a cache.
-func (s *Store) AddSketch(sketch []byte, most int) error {
+// AddSketch stores a description of a layer's content, and drops the oldest ones beyond a limit. This is a cache.
+func (s *Store) AddSketch(sketch []byte, limit int) error {
 	err := s.cache.update("cache.sketches.put", func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketSketches)
 		n, err := b.NextSequence()
 		c := b.Cursor()
-		for k, _ := c.First(); err == nil && len(k) == 8 && binary.BigEndian.Uint64(k)+uint64(most) <= n; k, _ = c.First() {
+		for k, _ := c.First(); err == nil && len(k) == 8 && binary.BigEndian.Uint64(k)+uint64(limit) <= n; k, _ = c.First() {
 			err = c.Delete()
 		}
 		if err != nil {

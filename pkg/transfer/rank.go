@@ -13,7 +13,7 @@ import (
 // Rank orders content on a link: the higher priority first, and then the image that lacks less.
 type Rank struct {
 	Priority transferv1.Priority
-	// Left is how many bytes of the whole image are missing. 0 means that it is not known.
+	// Left is how many bytes of the whole image are still expected on the link. 0 means that it is not known.
 	Left int64
 }
 

@@ -9,7 +9,6 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
 // Why is the document of `why`.
@@ -107,7 +106,7 @@ func hopOf(h *adminv1.WhyHop) Hop {
 		Cause: t.GetCause(), ExactCause: t.GetExactCause(), Mend: t.GetMend(), Status: t.GetStatus(),
 		Code: t.GetCode(), Message: t.GetMessage(), Summary: t.GetSummary(),
 		Since: moment(h.GetSince()), Source: b.GetSource(), Blob: b.GetDigest(), BytesDone: b.GetHave(),
-		BytesTotal: b.GetSize(), BytesLeft: h.GetBytesLeft(), Rate: b.GetRate(), DeltaStep: deltaSteps[b.GetDeltaStep()].name,
+		BytesTotal: b.GetSize(), BytesLeft: h.GetBytesLeft(), Rate: b.GetRate(), DeltaStep: states.DeltaSteps[b.GetDeltaStep()].Name,
 		BlobSince: moment(b.GetSince()), Attempts: h.GetAttempts(), NextAttempt: moment(h.GetNextAttempt()),
 		LastContact: moment(h.GetLastContact()), Live: h.GetLive(), Away: h.GetAway(),
 	}
@@ -222,9 +221,9 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 		if now != nil && h.BlobSince != nil && now.Sub(*h.BlobSince) < justAsked {
 			still = "just requested"
 		}
-		for _, step := range deltaSteps {
-			if step.name == h.DeltaStep {
-				still = step.text
+		for _, step := range states.DeltaSteps {
+			if step.Name == h.DeltaStep {
+				still = step.Text
 			}
 		}
 		add("%s, %s", line, cmp.Or(rate(h.Rate), still))
@@ -234,15 +233,6 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 	}
 	return lines
 }
-
-var deltaSteps = map[transferv1.DeltaStep]struct{ name, text string }{
-	transferv1.DeltaStep_DELTA_STEP_BASE:    {"base", "waiting for a base for a delta"},
-	transferv1.DeltaStep_DELTA_STEP_MAKE:    {"make", "a delta is being made"},
-	transferv1.DeltaStep_DELTA_STEP_REBUILD: {"rebuild", "it is being rebuilt from a delta"},
-}
-
-// DeltaStep describes the work on a delta for which a blob waits, or returns "".
-func DeltaStep(step transferv1.DeltaStep) string { return deltaSteps[step].text }
 
 // justAsked is how long a requested blob can have no data without a remark.
 const justAsked = 5 * time.Second

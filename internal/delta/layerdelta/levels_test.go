@@ -111,6 +111,7 @@ func FuzzStreams(f *testing.F) {
 		f.Add(file)
 	}
 	f.Fuzz(func(t *testing.T, file []byte) {
+		_, _ = SketchOf(t.Context(), opener(file))
 		old, next := newSide(&memory{file}), newSide(&memory{file})
 		old.find(t.Context())
 		next.find(t.Context())

@@ -33,7 +33,7 @@ type Delta struct {
 	label        [sha256.Size]byte
 	recipe, diff File
 	levels       files // a list and a recipe for each
-	doubtful     bool  // its recipe is larger than is usual for its method
+	largeRecipe  bool  // for its method
 }
 
 func (d *Delta) header() []byte {
@@ -77,7 +77,7 @@ func Make(ctx context.Context, base File, open Opener, o Options) (d *Delta, err
 		if other != nil {
 			_ = other.Close()
 		}
-		if err == nil && !d.doubtful || err != nil && !errors.Is(err, recompress.ErrDiffers) {
+		if err == nil && !d.largeRecipe || err != nil && !errors.Is(err, recompress.ErrDiffers) {
 			break
 		}
 	}
@@ -129,7 +129,7 @@ func makeWith(ctx context.Context, m method, base File, open Opener, o Options) 
 	if err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
-	d.doubtful = float64(d.recipe.Size()) > 1000+m.doubt*float64(read.n)
+	d.largeRecipe = float64(d.recipe.Size()) > 1000+m.maxShare*float64(read.n)
 	d.Estimate = m.estimate(tar.n, d.recipe.Size(), int64(headerSize)+d.diff.Size())
 	return d, nil
 }

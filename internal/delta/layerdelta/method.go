@@ -28,12 +28,12 @@ var ErrNoRecipe = errors.New("its compression can't be reproduced")
 
 // method is a way to reproduce the compression of a layer.
 type method struct {
-	id      byte
-	builder string
-	encoder recompress.Encoder
-	share   float64 // of the recipe, as a part of the blob
-	doubt   float64 // the share from which the next method may be better
-	speed   float64
+	id       byte
+	builder  string
+	encoder  recompress.Encoder
+	share    float64 // of the recipe, as a part of the blob
+	maxShare float64 // the share from which the next method may be better
+	speed    float64
 }
 
 // methodsFor yields the methods that fit the start of a blob, the best first. The last may be an error.
@@ -41,9 +41,9 @@ func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] 
 	return func(yield func(method, error) bool) {
 		e, ok := recompress.Identify(head, libraries&^recompress.Guides)
 		if !ok {
-			e, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, anyDifference)
+			e, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, exactOnly)
 		}
-		if ok && !yield(method{id: methodLibrary, builder: e.String(), encoder: e, doubt: 0.01, speed: e.Speed()}, nil) {
+		if ok && !yield(method{id: methodLibrary, builder: e.String(), encoder: e, maxShare: 0.01, speed: e.Speed()}, nil) {
 			return
 		}
 		e, ok = recompress.IdentifyBy(head, libraries&recompress.Guides, func(head, output []byte, _ bool) (float64, bool) {
@@ -56,8 +56,8 @@ func methodsFor(head []byte, libraries recompress.Set) iter.Seq2[method, error] 
 	}
 }
 
-// anyDifference accepts only an encoder that is exact. As a guide, it needs less than its edits would.
-func anyDifference(head, output []byte, whole bool) (share float64, known bool) {
+// exactOnly accepts only an encoder that is exact. Another one gives a smaller recipe as a guide than with edits.
+func exactOnly(head, output []byte, whole bool) (share float64, known bool) {
 	n := min(len(head), len(output))
 	if !bytes.Equal(head[:n], output[:n]) {
 		return 1, true

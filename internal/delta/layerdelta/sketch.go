@@ -1,27 +1,32 @@
 package layerdelta
 
 import (
+	"bufio"
 	"context"
 	"encoding/binary"
 	"io"
 	"math"
 	"slices"
 
+	"github.com/klauspost/compress/flate"
+
 	"github.com/fanout-io/fanout/internal/delta/cores"
 )
 
-// A Sketch is a sample of a layer's content, by which layers are compared. Each run of 32 bytes in the tar has a hash. The
-// sketch has the lowest of them in ascending order, each as a big-endian float32. Sites exchange and store sketches, so
+// A Sketch is a sample of a layer's content, by which layers are compared. Each run of 32 bytes in the tar, and in the
+// text of its streams, has a hash. The sketch has the lowest of them in ascending order, each as a big-endian float32. Sites exchange and store sketches, so
 // the hash is frozen. An empty sketch means that none is known.
 type Sketch []byte
 
 const (
 	// SketchSize is the size of a full sketch.
 	SketchSize = 4 * sketchHashes
-	// alike is the part of a layer from which it is taken to be related to a base.
-	alike        = 0.1
+	// minSimilarity is the part of a layer from which it is taken to be related to a base. With fewer than minCompared
+	// hashes, a lower one shows nothing.
+	minSimilarity, minCompared = 0.1, 8
+
 	sketchHashes = 128
-	// sketchedBytes is how much of a tar a sketch covers, which bounds its time.
+	// sketchedBytes is how much text a sketch covers, which bounds its time.
 	sketchedBytes = 512 << 20
 )
 
@@ -37,9 +42,9 @@ var gear = func() (table [256]uint64) {
 
 // SketchOf reads a layer, and returns its sketch.
 func SketchOf(ctx context.Context, open Opener) (s Sketch, err error) {
-	w := &sketcher{limit: math.MaxUint64}
+	w := &sketcher{limit: math.MaxUint64, left: sketchedBytes}
 	err = cores.Run(func() error {
-		return withTar(open, func(tar io.Reader) error { return copyAll(ctx, w, io.LimitReader(tar, sketchedBytes)) })
+		return withTar(open, func(tar io.Reader) error { return w.read(ctx, io.LimitReader(tar, sketchedBytes), 0) })
 	})
 	if err != nil {
 		return nil, err
@@ -53,17 +58,70 @@ func SketchOf(ctx context.Context, open Opener) (s Sketch, err error) {
 type sketcher struct {
 	hash, limit uint64 // only a hash below the limit is among the lowest
 	lowest      []uint64
+	left        int // bytes of text
+	in          [maxLevels + 1]*bufio.Reader
+	flate       [maxLevels]io.ReadCloser
 }
 
-func (s *sketcher) Write(p []byte) (int, error) {
+// read hashes the text of some level. It does not go back after a start that is no stream, so it skips a few bytes there.
+func (s *sketcher) read(ctx context.Context, text io.Reader, level int) error {
+	if s.in[level] == nil {
+		s.in[level] = bufio.NewReaderSize(nil, 32<<10)
+	}
+	failure := &firstError{r: text}
+	in := s.in[level]
+	for in.Reset(failure); s.left > 0 && ctx.Err() == nil; {
+		buf, err := in.Peek(max(in.Buffered(), 2*maxStreamHeader))
+		n, header := len(buf), int64(0)
+		if n == 0 {
+			return failure.unlessEOF()
+		} else if err == nil {
+			n -= maxStreamHeader
+		}
+		if level < maxLevels {
+			n, header = nextStream(buf, n)
+		}
+		s.write(buf[:n])
+		if _, _ = in.Discard(n + int(header)); header == 0 {
+			continue
+		}
+		if s.left -= trialCost; s.flate[level] == nil {
+			s.flate[level] = flate.NewReader(in)
+		}
+		_ = s.flate[level].(flate.Resetter).Reset(in, nil)
+		_ = s.read(ctx, s.flate[level], level+1)
+	}
+	return context.Cause(ctx)
+}
+
+// firstError repeats the error of a reader, which a bufio.Reader returns only once.
+type firstError struct {
+	r   io.Reader
+	err error
+}
+
+func (f *firstError) Read(p []byte) (n int, _ error) {
+	if f.err == nil {
+		n, f.err = f.r.Read(p)
+	}
+	return n, f.err
+}
+
+func (f *firstError) unlessEOF() error {
+	if f.err == io.EOF {
+		return nil
+	}
+	return f.err
+}
+
+func (s *sketcher) write(p []byte) {
 	hash, limit := s.hash, s.limit
 	for _, b := range p {
 		if hash = hash<<2 + gear[b]; hash < limit {
 			limit = s.add(hash)
 		}
 	}
-	s.hash, s.limit = hash, limit
-	return len(p), nil
+	s.hash, s.limit, s.left = hash, limit, s.left-len(p)
 }
 
 // add returns the new limit.
@@ -77,9 +135,9 @@ func (s *sketcher) add(hash uint64) uint64 {
 	return s.lowest[sketchHashes-1]
 }
 
-// In estimates which part of a layer is in a base, from 0 to below 1. It is 0 if the two are not related, or not known to
-// be. A much larger base can be compared with few of the layer's hashes, and the estimate is then lower.
-func (s Sketch) In(base Sketch) float64 {
+// Similarity estimates which part of a layer is in a base, from 0 to below 1. It is 0 if the two are unrelated, or if that
+// is not known: a sketch may be missing, and that of a much larger base has few of the layer's hashes.
+func (s Sketch) Similarity(base Sketch) (share float64, unrelated bool) {
 	shared, compared := 0, 0
 	for len(s) >= 4 && len(base) >= 4 && (shared > 0 || compared < 48) {
 		a, b := binary.BigEndian.Uint32(s), binary.BigEndian.Uint32(base)
@@ -93,8 +151,8 @@ func (s Sketch) In(base Sketch) float64 {
 			base = base[4:]
 		}
 	}
-	if share := float64(shared) / float64(compared+1); share >= alike {
-		return share
+	if share = float64(shared) / float64(compared+1); share >= minSimilarity {
+		return share, false
 	}
-	return 0
+	return 0, compared >= minCompared
 }

@@ -19,7 +19,7 @@ const (
 	leastStream = 32
 	// maxStreamHeader is how far the search looks for the end of a gzip header.
 	maxStreamHeader = 1 << 10
-	// trialCost is what a start that is no stream takes from the budget at least.
+	// trialCost is the least that a false start takes from the budget.
 	trialCost = 256
 )
 
@@ -35,7 +35,7 @@ type stream struct {
 
 // findStreams returns the streams within some spans of a file, in order. It knows the starts of zip entries, gzip and
 // zlib, and confirms each by unpacking it. It ends when it has unpacked about budget bytes. Streams that it misses only
-// make a delta larger, so it reports no errors, and its rules may change.
+// make a delta larger, so it reports no errors.
 func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64) (found []stream) {
 	in, buf := newInflater(file), make([]byte, bufferSize)
 	for _, sp := range spans {
@@ -49,12 +49,9 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 			}
 			i := int64(0)
 			for ; i < int64(last); i++ {
-				if c := buf[i]; c != 'P' && c != 0x1f && c != 0x78 {
-					continue
-				}
-				header := streamHeader(buf[i:n])
-				if header == 0 {
-					continue
+				skipped, header := nextStream(buf[i:n], last-int(i))
+				if i += int64(skipped); header == 0 {
+					break
 				}
 				sum := crc32.NewIEEE()
 				s, err := in.inflate(ctx, span{at + i + header, end - at - i - header}, &bounded{sum, budget})
@@ -72,6 +69,18 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 		}
 	}
 	return found
+}
+
+// nextStream returns the position and the size of the first header that begins before end. Without one, they are end and 0.
+func nextStream(b []byte, end int) (at int, header int64) {
+	for at, c := range b[:end] {
+		if c == 'P' || c == 0x1f || c == 0x78 {
+			if header := streamHeader(b[at:]); header > 0 {
+				return at, header
+			}
+		}
+	}
+	return end, 0
 }
 
 // streamHeader returns the size of the header with which b begins, if a deflate stream follows that. Otherwise it returns 0.

@@ -13,8 +13,8 @@ import (
 // The head may be cut anywhere, and should have 1 MiB if the blob has. [Split] may still find that the rest differs.
 func Identify(head []byte, allowed Set) (Encoder, bool) { return IdentifyBy(head, allowed, editShare) }
 
-// A Distance returns the part of a blob that an encoder's output gets wrong, if that is long enough to tell. Unless it is
-// whole, it is a prefix.
+// A Distance returns the part of a blob that an encoder's output gets wrong. known is false if the output is too short.
+// Unless whole is set, the output is a prefix.
 type Distance func(head, output []byte, whole bool) (share float64, known bool)
 
 // IdentifyBy is Identify with another measure.

@@ -64,7 +64,7 @@ func (c *codec) encode(s *segment) error {
 		}
 	}
 	best, farthest, last := other, -1, goFast-1
-	if s.recipe != gzipRecipe {
+	if s.recipeKind != gzipRecipe {
 		last = goFast
 	}
 	for m, spent := other+1, 0; m <= last && spent <= 2*len(s.tokens); m++ {
@@ -84,9 +84,9 @@ func (c *codec) encode(s *segment) error {
 // likelyModel returns the model that a segment shows without a trial, or other.
 func likelyModel(s *segment) int {
 	switch {
-	case s.recipe == guidedRecipe:
+	case s.recipeKind == guidedRecipe:
 		return guided
-	case s.recipe == streamsRecipe && slices.ContainsFunc(s.items, func(it item) bool { return it.tokens > 0 && it.size == fastBlock }):
+	case s.recipeKind == streamsRecipe && slices.ContainsFunc(s.items, func(it item) bool { return it.tokens > 0 && it.size == fastBlock }):
 		return goFast
 	}
 	return other
@@ -142,7 +142,7 @@ func (c *codec) item(s *segment, it *item, tokens []token) error {
 	}
 	o, w := &c.odds, &s.out
 	it.kind = c.symbol(o.kind[c.kind][:], it.kind)
-	if c.kind = it.kind; it.kind == framing && s.recipe == streamsRecipe {
+	if c.kind = it.kind; it.kind == framing && s.recipeKind == streamsRecipe {
 		return c.between(s, it)
 	} else if it.kind == framing {
 		it.pad, it.raw, c.floor = c.symbol(o.pad[:], it.pad), c.bytes(it.raw, o.raw[1:], maxFrame), c.at

@@ -13,7 +13,7 @@ const guidedWorkers = 2
 // small if the two differ mostly in their Huffman codes.
 func SplitGuided(ctx context.Context, blob, guide io.Reader, plain, recipe io.Writer, workers int) error {
 	in := newInflater(blob, fullSize)
-	in.recipe, in.guide = guidedRecipe, newGuide(guide)
+	in.recipeKind, in.guide = guidedRecipe, newGuide(guide)
 	return split(ctx, in, plain, recipe, min(workers, guidedWorkers))
 }
 

@@ -17,21 +17,21 @@ var fullSize = size{maxPlain * 3 / 4, maxTokens * 3 / 4, maxPlain, maxTokens}
 // An inflater parses a gzip blob, or the streams of a file, into segments.
 type inflater struct {
 	bitReader
-	recipe    byte
-	streams   []int64 // the offsets of the streams that follow, and then the end of the file
-	guide     *guide
-	size      size
-	step      func(*segment) error // parses the next item; it is nil after the last one
-	history   []byte
-	raw       int    // bytes of item.raw in this segment
-	member    int64  // bytes of plain text in this member
-	sum       uint32 // their CRC-32
-	open      item   // the current Huffman block
-	lit, dist decoder
+	recipeKind byte
+	streams    []int64 // the offsets of the streams that follow, and then the end of the file
+	guide      *guide
+	size       size
+	step       func(*segment) error // parses the next item; it is nil after the last one
+	history    []byte
+	raw        int    // bytes of item.raw in this segment
+	member     int64  // bytes of plain text in this member
+	sum        uint32 // their CRC-32
+	open       item   // the current Huffman block
+	lit, dist  decoder
 }
 
 func newInflater(blob io.Reader, size size) *inflater {
-	f := &inflater{bitReader: bitReader{src: blob, buf: make([]byte, 32<<10)}, recipe: gzipRecipe, size: size}
+	f := &inflater{bitReader: bitReader{src: blob, buf: make([]byte, 32<<10)}, recipeKind: gzipRecipe, size: size}
 	f.step = f.gzipHeader
 	return f
 }
@@ -41,7 +41,7 @@ func (f *inflater) next(s *segment) error {
 	if f.step == nil {
 		return io.EOF
 	}
-	s.begin(f.recipe, f.history, 0)
+	s.begin(f.recipeKind, f.history, 0)
 	s.phase, s.floor, f.raw = f.pos&7, int(max(0, int64(s.start)-f.member)), 0
 	for f.step != nil && len(s.plain()) < f.size.enoughPlain && len(s.tokens) < f.size.enoughTokens &&
 		len(s.items) < maxItems && f.raw < maxRaw-maxFrame {
@@ -148,7 +148,7 @@ func (f *inflater) endBlock(final bool) {
 	switch {
 	case !final:
 		f.step = f.block
-	case f.recipe == streamsRecipe:
+	case f.recipeKind == streamsRecipe:
 		f.step = f.between
 	default:
 		f.step = f.gzipTrailer

@@ -50,7 +50,7 @@ func Split(ctx context.Context, blob io.Reader, plain, recipe io.Writer, workers
 // plain text is the file with each of these streams replaced by its text.
 func SplitStreams(ctx context.Context, file io.Reader, size int64, offsets []int64, plain, recipe io.Writer, workers int) error {
 	in := newInflater(file, fullSize)
-	in.recipe, in.streams, in.step = streamsRecipe, append(slices.Clip(offsets), size), in.between
+	in.recipeKind, in.streams, in.step = streamsRecipe, append(slices.Clip(offsets), size), in.between
 	return split(ctx, in, plain, recipe, workers)
 }
 
@@ -60,7 +60,7 @@ func split(ctx context.Context, in *inflater, plain, recipe io.Writer, workers i
 		s := free.get()
 		return s, in.next(s)
 	}
-	frame := []byte{in.recipe}
+	frame := []byte{in.recipeKind}
 	emit := func(s *segment) error {
 		defer free.put(s)
 		frame = binary.AppendUvarint(frame, uint64(len(s.body)))
@@ -82,10 +82,10 @@ func Join(ctx context.Context, plain, recipe io.Reader, blob io.Writer, workers 
 	in := &recipeReader{recipe: bufio.NewReader(recipe), plain: plain}
 	in.guide, _ = plain.(*guide)
 	var err error
-	if in.kind, err = in.recipe.ReadByte(); err != nil {
+	if in.recipeKind, err = in.recipe.ReadByte(); err != nil {
 		return readError("recipe", err)
-	} else if in.kind < gzipRecipe || in.kind > guidedRecipe || (in.kind == guidedRecipe) != (in.guide != nil) {
-		return fmt.Errorf("the recipe has the unknown version %d", in.kind)
+	} else if in.recipeKind < gzipRecipe || in.recipeKind > guidedRecipe || (in.recipeKind == guidedRecipe) != (in.guide != nil) {
+		return fmt.Errorf("the recipe has the unknown kind %d", in.recipeKind)
 	}
 	free := newFreeList()
 	next := func() (*segment, error) {
@@ -134,11 +134,11 @@ func write(w io.Writer, parts ...[]byte) error {
 
 // A recipeReader cuts a recipe and its plain text into segments.
 type recipeReader struct {
-	recipe  *bufio.Reader
-	kind    byte
-	plain   io.Reader
-	guide   *guide // it is plain, or nil
-	history []byte
+	recipe     *bufio.Reader
+	recipeKind byte
+	plain      io.Reader
+	guide      *guide // it is plain, or nil
+	history    []byte
 }
 
 func (r *recipeReader) next(s *segment) error {
@@ -159,7 +159,7 @@ func (r *recipeReader) next(s *segment) error {
 		return readError("recipe", err)
 	}
 	s.sum = binary.LittleEndian.Uint32(s.body)
-	s.begin(r.kind, r.history, int(size))
+	s.begin(r.recipeKind, r.history, int(size))
 	s.text = s.text[:s.start+int(size)]
 	if _, err := io.ReadFull(r.plain, s.plain()); err != nil {
 		return readError("plain text", err)

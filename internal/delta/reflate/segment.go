@@ -19,13 +19,13 @@ const (
 
 // A segment is a part of a blob that can be coded on its own, given the plain text before it.
 type segment struct {
-	recipe byte   // its kind
-	text   []byte // up to 32 KiB of history, and then the segment's own plain text
-	start  int    // where its own text starts
-	floor  int    // where the current gzip member starts, or 0 if that is before the history
-	phase  int    // the position of the segment's first bit in its byte of the blob
-	sum    uint32 // the CRC-32 of its own text
-	body   []byte // its part of the recipe
+	recipeKind byte
+	text       []byte // up to 32 KiB of history, and then the segment's own plain text
+	start      int    // where its own text starts
+	floor      int    // where the current gzip member starts, or 0 if that is before the history
+	phase      int    // the position of the segment's first bit in its byte of the blob
+	sum        uint32 // the CRC-32 of its own text
+	body       []byte // its part of the recipe
 
 	hints  []hint // of a guide
 	items  []item // in Split
@@ -37,9 +37,9 @@ func (s *segment) plain() []byte { return s.text[s.start:] }
 func (s *segment) tail() []byte  { return s.text[max(0, len(s.text)-window):] }
 
 // begin empties the segment, and makes room for size bytes of text.
-func (s *segment) begin(recipe byte, history []byte, size int) {
+func (s *segment) begin(recipeKind byte, history []byte, size int) {
 	s.text = append(reserve(s.text[:0], len(history)+size+slack, maxText), history...)
-	s.recipe, s.start, s.items, s.tokens = recipe, len(history), s.items[:0], s.tokens[:0]
+	s.recipeKind, s.start, s.items, s.tokens = recipeKind, len(history), s.items[:0], s.tokens[:0]
 }
 
 // reserve makes room for n more elements. A large buffer gets its usual limit at once, which leaves little garbage.

@@ -134,13 +134,13 @@ func (j *Job) mostSimilar(ctx context.Context, target layerdelta.Blob, bases []l
 		}
 		return j.sketches[b]
 	}
-	best, most := bases[0], 0.0
+	best, most := bases[0], -1.0
 	for _, b := range bases {
-		if share := sketchOf(j.next, target).In(sketchOf(j.old, b)); share > most {
+		if share, unrelated := sketchOf(j.next, target).Similarity(sketchOf(j.old, b)); share > most && !unrelated {
 			best, most = b, share
 		}
 		if most > 0.95 {
-			break // spare the download of the others
+			break // save the download of the others
 		}
 	}
 	return best
@@ -179,7 +179,7 @@ func (j *Job) measure(ctx context.Context, t task) error {
 	switch {
 	case float64(delta.Size) < layerdelta.Worthwhile*float64(row.Bytes):
 		row.SentBytes, row.RebuildSeconds = delta.Size, delta.Rebuild.Seconds()
-	case slices.Contains(t.image.Layers, base): // so that is no earlier version of this layer
+	case slices.Contains(t.image.Layers, base): // the new image still has the base, so it is not an earlier version
 		row.Reason = view.NoDeltaBase
 	default:
 		row.Reason = view.NoDeltaDifferent

@@ -38,8 +38,11 @@ func (p private) guard(next http.Handler) http.Handler {
 			w.Header().Set("Docker-Distribution-Api-Version", "registry/2.0")
 			_ = errcode.ServeJSON(w, refusal)
 			return
-		case outside && r.Method == http.MethodPost && p.has(r.FormValue("from")):
-			r.Form.Del("from") // an upload begins, as for any blob that can't be mounted
+		case outside && r.Method == http.MethodPost && slices.ContainsFunc(r.URL.Query()["from"], p.has):
+			r = r.Clone(r.Context())
+			query := r.URL.Query()
+			query.Del("from") // an upload begins, as for any blob that can't be mounted
+			r.URL.RawQuery = query.Encode()
 		case outside && r.Method == http.MethodGet:
 			r = r.WithContext(context.WithValue(r.Context(), readsKey{}, true))
 		}

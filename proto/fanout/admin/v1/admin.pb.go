@@ -8429,10 +8429,10 @@ type ReadyResponse struct {
 	// mixed_seconds is for how long the site is expected to show a part of the refs, while their tags change. 0 if the
 	// agent has moved no tag since it started.
 	MixedSeconds float64 `protobuf:"fixed64,10,opt,name=mixed_seconds,json=mixedSeconds,proto3" json:"mixed_seconds,omitempty"`
-	// spared_share is the part of the missing bytes that deltas are expected to save, from 0 to 1.
-	SparedShare   float64 `protobuf:"fixed64,11,opt,name=spared_share,json=sparedShare,proto3" json:"spared_share,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// expected_saving is how many of the missing bytes deltas are expected to save.
+	ExpectedSaving int64 `protobuf:"varint,11,opt,name=expected_saving,json=expectedSaving,proto3" json:"expected_saving,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ReadyResponse) Reset() {
@@ -8500,9 +8500,9 @@ func (x *ReadyResponse) GetMixedSeconds() float64 {
 	return 0
 }
 
-func (x *ReadyResponse) GetSparedShare() float64 {
+func (x *ReadyResponse) GetExpectedSaving() int64 {
 	if x != nil {
-		return x.SparedShare
+		return x.ExpectedSaving
 	}
 	return 0
 }
@@ -12166,15 +12166,15 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x18\n" +
 	"\alargest\x18\x03 \x01(\x03R\alargest\x12\x18\n" +
 	"\acounted\x18\x04 \x01(\x03R\acounted\x12\x16\n" +
-	"\x06digest\x18\x05 \x01(\tR\x06digest\"\xc5\x01\n" +
+	"\x06digest\x18\x05 \x01(\tR\x06digest\"\xcb\x01\n" +
 	"\rReadyResponse\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12.\n" +
 	"\x06checks\x18\x03 \x03(\v2\x16.fanout.admin.v1.CheckR\x06checks\x12\x12\n" +
 	"\x04rate\x18\x04 \x01(\x03R\x04rate\x12#\n" +
 	"\rmixed_seconds\x18\n" +
-	" \x01(\x01R\fmixedSeconds\x12!\n" +
-	"\fspared_share\x18\v \x01(\x01R\vsparedShare\"i\n" +
+	" \x01(\x01R\fmixedSeconds\x12'\n" +
+	"\x0fexpected_saving\x18\v \x01(\x03R\x0eexpectedSaving\"i\n" +
 	"\x0fRolloutsRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +

@@ -31,8 +31,8 @@ type Backlog struct {
 	Refs    *refs.Table
 	Desired *desired.View
 	Store   *store.Store
-	// Spared returns how many of a blob's missing bytes a delta is expected to save.
-	Spared func(repo, digest string, size int64) int64
+	// Saving returns how many of a blob's missing bytes a delta is expected to save.
+	Saving func(repo, digest string, size int64) int64
 
 	mu      sync.Mutex
 	classes []class
@@ -134,5 +134,5 @@ func (b *Backlog) left(repo string, blob *registry.Descriptor) int64 {
 		return 0
 	}
 	status, _ := b.Store.Spool().Stat(blob.GetDigest()) // zero if it is not there
-	return max(blob.GetSize()-status.Received-b.Spared(repo, blob.GetDigest(), blob.GetSize()), 0)
+	return max(blob.GetSize()-status.Received-b.Saving(repo, blob.GetDigest(), blob.GetSize()), 0)
 }

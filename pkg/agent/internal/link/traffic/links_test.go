@@ -24,6 +24,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
@@ -51,7 +52,8 @@ func newSite(t *testing.T, s *parttest.State, download *int64) *Site {
 	must(t, err)
 	return &Site{
 		Config: s.Config, Node: node{s}, Meter: meter, Logger: s.Logger, Capacity: func() int64 { return 0 },
-		Backlog: &Backlog{Refs: s.Refs, Desired: s.Desired, Store: s.Store.Store},
+		Backlog: &Backlog{Refs: s.Refs, Desired: s.Desired, Store: s.Store.Store, Saving: func(string, string, int64) int64 { return 0 }},
+		Stored:  &StoredRate{Fetcher: new(transfer.Fetcher), Store: s.Store},
 		Limits:  func() (int64, int64) { return *download, 0 },
 	}
 }

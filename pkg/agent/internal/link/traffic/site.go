@@ -43,7 +43,7 @@ type Site struct {
 	Limits func() (download, upload int64)
 	// Capacity returns the bytes per second at which the link was last seen full, or 0.
 	Capacity func() int64
-	Measured *Capacity
+	Stored   *StoredRate
 	Logger   *slog.Logger
 
 	shared answers
@@ -56,7 +56,7 @@ func (s *Site) Run(ctx context.Context) {
 		if now := s.Env.Now(); s.Node.Replayed() {
 			s.Meter.noteLimit(now, s.limit().rates().At(now))
 		}
-		if err := s.Measured.save(); err != nil {
+		if err := s.Stored.save(); err != nil {
 			s.Logger.Debug("the rate of the link was not stored", "error", err) // the byte counts report a disk that fails
 		}
 		if alive && minutes%saveMinutes != 0 {

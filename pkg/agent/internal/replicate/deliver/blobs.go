@@ -181,7 +181,8 @@ func (a *arrived) upTo(n int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if n > a.n {
-		a.d.setBytesLeft(max(0, a.d.bytesLeft.Load()-(n-a.n)))
+		a.d.bytesLeft.Add(a.n - n)
+		a.d.reportLeft()
 		a.n = n
 	}
 }

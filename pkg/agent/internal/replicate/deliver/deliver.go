@@ -43,11 +43,10 @@ type Deliverer struct {
 	Has func(ctx context.Context, repo, digest string) bool
 	// AskProgress returns the state of a ref at another member, or "". Only a shared storage needs it.
 	AskProgress func(ctx context.Context, ref catalog.Ref, site string) string
-	// Spared returns how many of a blob's missing bytes a delta is expected to save. It may be nil.
-	Spared   func(repo, digest string, size int64) int64
-	Heavy    source.Heavy // bounds the large manifests in memory
-	Underway *Underway
-	Dates    *holds.Dates
+	Deltas      Deltas       // may be nil
+	Heavy       source.Heavy // bounds the large manifests in memory
+	Underway    *Underway
+	Dates       *holds.Dates
 
 	Counts *telemetry.Counts
 	Events *telemetry.Events

@@ -61,7 +61,7 @@ type delivery struct {
 
 	unlisted   unlistedReferrers
 	bytesLeft  atomic.Int64 // still to be fetched
-	spared     atomic.Int64 // of those, by deltas
+	saving     atomic.Int64 // how many of those deltas are expected to save
 	unheld     atomic.Int64 // bytes that it has uploaded: see holdArrived
 	wrote      atomic.Bool  // something was sent to the registry, even if it was refused
 	askedPeers atomic.Bool  // a manifest was requested from other sites
@@ -152,16 +152,17 @@ func (d *delivery) runPlan(ctx context.Context) error {
 			return err
 		}
 	}
-	d.spared.Store(d.sparedIn(plan))
-	if d.setBytesLeft(plan.BytesToFetch); plan.BytesToFetch > 0 {
+	d.bytesLeft.Store(plan.BytesToFetch)
+	d.updateSaving(plan)
+	if d.reportLeft(); plan.BytesToFetch > 0 {
 		if err := cmp.Or(d.checkWritable(ctx), d.checkSpace(plan.BytesToFetch)); err != nil {
 			return err
 		}
 		_ = d.acquire(plan.BytesToFetch) // other sources may take long, too, but only the link insists on a permit
-		defer repeat(ctx, holdEvery, func() { d.holdArrived(ctx) })()
-		defer repeat(ctx, sparedEvery, func() {
-			if n := d.sparedIn(plan); d.spared.Swap(n) != n {
-				d.setBytesLeft(d.bytesLeft.Load())
+		defer wait.Repeat(ctx, holdEvery, func() { d.holdArrived(ctx) })()
+		defer wait.Repeat(ctx, savingEvery, func() {
+			if d.updateSaving(plan) {
+				d.reportLeft()
 			}
 		})()
 	}
@@ -174,6 +175,7 @@ func (d *delivery) runPlan(ctx context.Context) error {
 			return err
 		}
 	}
+	d.offerAsBases()
 	return nil
 }
 

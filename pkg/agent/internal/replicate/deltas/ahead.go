@@ -24,8 +24,8 @@ func (s *Site) noteAsker(req *transferv1.OfferDeltaRequest) {
 	}
 }
 
-// sharedBy returns the libraries that most of the groups have that use deltas and may read some repositories. It reports
-// whether those are several.
+// sharedBy returns the most common set of libraries among the groups that use deltas and may read some repositories, and
+// reports whether more than one group has it.
 func (s *Site) sharedBy(repos ...string) (libraries uint64, several bool) {
 	s.mu.Lock()
 	askers := maps.Clone(s.askers)
@@ -43,7 +43,7 @@ func (s *Site) sharedBy(repos ...string) (libraries uint64, several bool) {
 
 // Published makes the deltas of a new image that several groups will ask for, so that none of them has to wait.
 func (s *Site) Published(rec *catalogv1.Record, root string) {
-	if _, several := s.sharedBy(rec.GetRepository()); !several {
+	if _, several := s.sharedBy(rec.GetRepository()); !several || s.Content.Local.Registry == nil {
 		return
 	}
 	s.mu.Lock()

@@ -45,10 +45,10 @@ func (a *attempt) transferTime(bytes int64) time.Duration { return timeFor(bytes
 
 func timeFor(bytes, rate int64) time.Duration { return seconds(float64(bytes) / float64(max(rate, 1))) }
 
-// slack is how much later than planned a step may end.
+// slack is how much later than planned a step may end, once there is no patience left.
 func (a *attempt) slack() time.Duration {
 	own, others := a.Left()
-	return minSlack + a.transferTime(own/10+others) + a.patience()
+	return minSlack + a.transferTime(own/10+others)
 }
 
 // pays reports whether the offered delta, at the given size, is better than fetching the rest of the layer.

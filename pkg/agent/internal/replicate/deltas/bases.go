@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
@@ -20,44 +21,74 @@ const (
 type candidate struct {
 	layer
 	similarity float64
+	unrelated  bool // a similarity of 0 is known
+}
+
+func candidateOf(base, target layer) (c candidate) {
+	c.similarity, c.unrelated = target.Sketch.Similarity(base.Sketch)
+	c.layer = base
+	return c
+}
+
+// compare orders the more similar candidate first, and one that may be similar before one that is not.
+func (c candidate) compare(other candidate) int {
+	if c.unrelated == other.unrelated {
+		return cmp.Compare(other.similarity, c.similarity)
+	} else if c.unrelated {
+		return 1
+	}
+	return -1
 }
 
 // candidates returns the layers that this site probably has or is fetching, the most similar to a blob first. Among
 // equals, the earlier layers of its repository come first. sketching bounds the time for sketches that are missing.
 func (s *Site) candidates(ctx, sketching context.Context, req transfer.Request) (list []candidate) {
-	target, best := layerOf(req), 0.0
+	target, earlier := layerOf(req), map[string]bool{}
 	target.Sketch = s.sketches.get(req.Digest)
 	for _, l := range s.earlierLayers(ctx, req) {
-		l.Sketch = s.sketches.get(l.Digest)
-		c := candidate{l, target.Sketch.In(l.Sketch)}
-		list, best = append(list, c), max(best, c.similarity)
+		l.Sketch, earlier[l.Digest] = s.sketches.get(l.Digest), true
+		list = append(list, candidateOf(l, target))
 	}
-	for i, made := 0, 0; i < len(list) && made < maxSketched && best < goodEnough && target.Sketch != nil; i++ {
-		if c := &list[i]; c.Sketch == nil && s.localSize(sketching, c.layer) == c.Size {
-			c.Sketch, made = s.localSketch(sketching, c.layer), made+1
-			c.similarity = target.Sketch.In(c.Sketch)
-			best = max(best, c.similarity)
-		}
+	if target.Sketch == nil {
+		return list[:min(len(list), maxCandidates)]
 	}
-	bySimilarity := func(a, b candidate) int { return cmp.Compare(b.similarity, a.similarity) }
-	others, own := s.sketches.like(target), len(list)
-	slices.SortStableFunc(others, bySimilarity)
+	others := s.sketches.like(target)
 	for _, c := range others[:min(len(others), maxLookups)] {
-		listed := slices.ContainsFunc(list, func(other candidate) bool { return other.Digest == c.Digest })
-		if !listed && len(list) < own+maxCandidates/2 && s.mayHave(c.layer) {
+		if !earlier[c.Digest] && len(list) < len(earlier)+maxCandidates/2 && s.locate(&c.layer) {
 			list = append(list, c)
 		}
 	}
-	slices.SortStableFunc(list, bySimilarity)
+	found := func(c candidate) bool { return c.similarity >= goodEnough }
+	for i, made := 0, 0; i < len(list) && made < maxSketched && !slices.ContainsFunc(list, found); i++ {
+		if l := list[i].layer; l.Sketch == nil && s.localSize(sketching, l) == l.Size {
+			l.Sketch, made = s.localSketch(sketching, l), made+1
+			list[i] = candidateOf(l, target)
+		}
+	}
+	list = slices.DeleteFunc(list, func(c candidate) bool { return c.similarity == 0 && !earlier[c.Digest] })
+	slices.SortStableFunc(list, candidate.compare)
 	return list[:min(len(list), maxCandidates)]
 }
 
-// mayHave reports whether the store names a layer or its hold, or whether it is arriving. It asks no registry.
-func (s *Site) mayHave(l layer) bool {
-	has, _ := s.Content.Local.Store.HasBlob(l.Repository, l.Digest)
-	held, _ := s.Content.Local.Registry.HasHold(l.Repository, l.Root)
+// locate reports whether the store names a layer or its hold, or whether the layer is arriving. If its image is gone, it
+// names another repository that has it. It asks no registry.
+func (s *Site) locate(l *layer) bool {
+	local := s.Content.Local
+	has, _ := local.Store.HasBlob(l.Repository, l.Digest)
+	held, _ := local.Registry.HasHold(l.Repository, l.Root)
+	purged := s.Content.Desired.Catalog().Purged(l.Repository, l.Root)
+	if (has || held) && !purged {
+		return true
+	}
+	repos, _ := local.Store.BlobRepositories(l.Digest) // by their names in the registry
+	for _, repo := range repos {
+		if repo != registry.HeldRepository && repo != l.Repository && local.Store.Name(repo) == repo {
+			l.Repository, l.Root = repo, ""
+			return true
+		}
+	}
 	_, arriving := s.flightOf(l.Digest)
-	return has || held || arriving
+	return arriving && !purged
 }
 
 func (s *Site) flightOf(digest string) (transfer.Progress, bool) {

@@ -15,9 +15,7 @@ import (
 const (
 	// maxBases bounds the bases for which a layer asks for a delta.
 	maxBases = 3
-	// A layer waits for another one that is arriving if that has worthWaiting of its content. It looks every basePoll,
-	// and gives up when the other one has made no progress for baseStall.
-	worthWaiting        = 0.5
+	// A layer that waits for its base looks every basePoll, and gives up when that has made no progress for baseStall.
 	basePoll, baseStall = 250 * time.Millisecond, time.Minute
 )
 
@@ -37,13 +35,13 @@ func (a *attempt) choose(ctx context.Context) (bases []candidate, err error) {
 	}
 	sketching, cancel := ctx, func() {}
 	if a.rate > 0 {
-		sketching, cancel = context.WithDeadline(ctx, due)
+		sketching, cancel = context.WithTimeout(ctx, max(time.Until(due), a.patience()))
 	}
 	defer cancel()
-	// The attempt at an unrelated base only compresses the layer better, and urgent work has no time for that.
-	onlyAlike := a.rate > 0 && a.Priority() == transferv1.Priority_PRIORITY_URGENT && a.sketches.get(target.Digest) != nil
+	// An unrelated base only compresses the layer a little better, and urgent work has no time for that.
+	onlyAlike := a.rate > 0 && a.Priority() == transferv1.Priority_PRIORITY_URGENT
 	for _, c := range a.candidates(ctx, sketching, a.Request) {
-		if onlyAlike && c.similarity == 0 && c.Sketch != nil {
+		if onlyAlike && c.unrelated {
 			continue
 		}
 		if a.localSize(ctx, c.layer) == c.Size || len(bases) == 0 && a.awaitBase(ctx, c) {
@@ -59,10 +57,7 @@ func (a *attempt) choose(ctx context.Context) (bases []candidate, err error) {
 // So of many similar layers, one travels whole.
 func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 	f, arriving := a.flightOf(c.Digest)
-	own, _ := a.Left()
-	priority, left := a.Content.Refs.Priority(catalog.Ref{Repository: f.Request.Repository, Tag: f.Request.Tag})
-	if !arriving || f.Queued || left == 0 || priority < a.Priority() || f.Size-f.Have > 2*own ||
-		c.similarity < worthWaiting || a.expect(c) > own/2 || !a.waitFor(c.Digest) {
+	if !arriving || !a.worthWaiting(c, f) || !a.waitFor(c.Digest) {
 		return false
 	}
 	defer a.waitFor("")
@@ -73,11 +68,20 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 		}
 		if a.extendPatience(0); (!arriving || f.Have == f.Size) && a.localSize(ctx, c.layer) == c.Size {
 			return true
-		} else if !arriving {
+		} else if !arriving || f.Have < f.Size && !a.worthWaiting(c, f) {
 			break
 		}
 	}
 	return false
+}
+
+// worthWaiting reports whether a candidate that is arriving saves most of the layer's bytes, and comes about as soon.
+func (a *attempt) worthWaiting(c candidate, f transfer.Progress) bool {
+	own, _ := a.Left()
+	priority, left := a.Content.Refs.Priority(catalog.Ref{Repository: f.Request.Repository, Tag: f.Request.Tag})
+	needed := left > 0 // by this site, and not only by others
+	return needed && !f.Queued && priority >= a.Priority() && f.Size-f.Have <= 2*own && a.expect(c) < own/2 &&
+		(a.rate < slowLink || a.patience() > 0)
 }
 
 // waitFor notes the layer for which this attempt waits, or none. It refuses a layer that waits for this one.

@@ -1,50 +1,62 @@
 package deltas
 
 import (
-	"github.com/fanout-io/fanout/internal/delta/layerdelta"
+	"slices"
+
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// cost sums up the recent layers of a repository that were no first ones. Each new one lowers the weight of the others.
-type cost struct{ layers, sent float64 }
+const (
+	// A layer is expected to cost what the last one of its repository did whose size differs by less than sameLayer times.
+	sameLayer = 1.5
+	// maxCosts bounds the costs of one repository.
+	maxCosts = 8
+)
+
+// cost is the size of a layer, and the bytes that were sent for it.
+type cost struct{ size, sent int64 }
+
+func (c cost) saving(size int64) int64 {
+	return int64(float64(size) * max(1-float64(c.sent)/float64(c.size), 0))
+}
 
 // addCost notes what has crossed the link for a layer. The caller holds mu.
 func (s *Site) addCost(req transfer.Request, sent int64) {
-	const keep = 0.8
-	c := s.costs[req.Repository]
-	bounded(s.costs)[req.Repository] = cost{keep*c.layers + float64(req.Size), keep*c.sent + float64(sent)}
+	others := slices.DeleteFunc(s.costs[req.Repository], func(c cost) bool { return sizeRatio(c.size, req.Size) < sameLayer })
+	bounded(s.costs)[req.Repository] = append([]cost{{req.Size, sent}}, others[:min(len(others), maxCosts-1)]...)
 }
 
-// SparedShare returns the part of a repository's layers that deltas have saved recently, from 0 to 1.
-func (s *Site) SparedShare(repo string) float64 {
+// ImageSaving returns how many of the missing bytes of an image deltas are expected to save, if its layers are not known.
+func (s *Site) ImageSaving(repo string, missing int64) (saving int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c := s.costs[repo]; c.layers > c.sent {
-		return 1 - c.sent/c.layers
+	for _, c := range s.costs[repo] {
+		if size := min(c.size, missing); sizeRatio(size, c.size) < sameLayer {
+			saving, missing = saving+c.saving(size), missing-size
+		}
 	}
-	return 0
+	return saving
 }
 
-// Spared returns how many of a blob's missing bytes are not expected to cross the link. Until there is an offer, it goes by
-// the recent layers of the repository.
-func (s *Site) Spared(repo, digest string, size int64) int64 {
+// Saving returns how many of a blob's missing bytes are not expected to cross the link.
+func (s *Site) Saving(repo, digest string, size int64) (saving int64) {
 	s.mu.Lock()
-	a := s.attempts[digest]
-	offered, delta, deltaSize := a != nil && a.offer != nil, "", int64(0)
-	if offered {
-		delta, deltaSize = a.offer.GetDigest(), a.offer.GetSize()
+	a, costs := s.attempts[digest], s.costs[repo]
+	if a != nil && a.offer != nil {
+		offer := a.offer
+		s.mu.Unlock()
+		missing, _ := a.Left()
+		return max(missing-max(offer.GetSize()-s.received(offer.GetDigest()), 0), 0)
+	}
+	if i := slices.IndexFunc(costs, func(c cost) bool { return sizeRatio(c.size, size) < sameLayer }); i >= 0 {
+		saving = costs[i].saving(size)
 	}
 	s.mu.Unlock()
-	if offered {
-		missing, _ := a.Left()
-		return max(missing-max(deltaSize-s.received(delta), 0), 0)
-	}
-	share := s.SparedShare(repo)
-	if share == 0 || size < layerdelta.LeastLayer || s.received(digest) > 0 {
+	if saving == 0 || s.received(digest) > 0 {
 		return 0
 	}
 	if repos, _ := s.Content.Local.Store.BlobRepositories(digest); len(repos) > 0 {
 		return 0
 	}
-	return int64(share * float64(size))
+	return saving
 }

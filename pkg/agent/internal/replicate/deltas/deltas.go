@@ -1,4 +1,4 @@
-// Package deltas sends a layer as its difference from an older one. DESIGN.md has the model.
+// Package deltas sends a layer as its difference from a similar one. DESIGN.md has the model.
 package deltas
 
 import (
@@ -45,12 +45,13 @@ type Deps struct {
 // content, and all else is found again after a restart.
 type Site struct {
 	Deps
-	scratch    layerdelta.Scratch
-	lanes      lanes
-	sketches   sketches
-	estimating chan struct{} // limits concurrent estimates and sketches
-	rebuilds   *prometheus.CounterVec
-	made       *prometheus.CounterVec
+	scratch  layerdelta.Scratch
+	lanes    lanes
+	sketches sketches
+	// These limit concurrent work. A sketch takes much longer than an estimate.
+	estimating, sketching chan struct{}
+	rebuilds              *prometheus.CounterVec
+	made                  *prometheus.CounterVec
 
 	ctx  context.Context // of the jobs
 	stop context.CancelFunc
@@ -61,7 +62,7 @@ type Site struct {
 	failed map[string]time.Time // when the rebuild of a layer last failed, by its digest
 	// attempts are those that are running, by the digest of their layer.
 	attempts map[string]*attempt
-	costs    map[string]cost    // of the recent updates, by repository
+	costs    map[string][]cost  // of recent layers, by repository
 	askers   map[string]uint64  // the libraries of the groups below that have asked for deltas
 	ahead    []transfer.Request // images whose deltas are to be made; the first is being worked on
 }
@@ -76,8 +77,9 @@ func New(d Deps) (*Site, error) {
 		return c
 	}
 	s := &Site{
-		Deps: d, estimating: make(chan struct{}, 2), offers: map[offerKey]*offer{}, failed: map[string]time.Time{},
-		attempts: map[string]*attempt{}, costs: map[string]cost{}, askers: map[string]uint64{},
+		Deps: d, estimating: make(chan struct{}, 2), sketching: make(chan struct{}, 2),
+		offers: map[offerKey]*offer{}, failed: map[string]time.Time{},
+		attempts: map[string]*attempt{}, costs: map[string][]cost{}, askers: map[string]uint64{},
 		sketches: sketches{store: d.Content.Local.Store.Store, logger: d.Logger},
 		rebuilds: counter("fanout_delta_layers_total", "Layers for which this site considered a delta, by result.",
 			resultRebuilt, resultFailed, resultNoBase, resultNoOffer, resultNoGain),
@@ -125,11 +127,11 @@ func bounded[K comparable, V any](m map[K]V) map[K]V {
 	return m
 }
 
-// limited calls fn when few enough estimates and sketches are being made.
-func (s *Site) limited(ctx context.Context, fn func() error) error {
+// withSlot calls fn when a semaphore has room.
+func withSlot(ctx context.Context, slots chan struct{}, fn func() error) error {
 	select {
-	case s.estimating <- struct{}{}:
-		defer func() { <-s.estimating }()
+	case slots <- struct{}{}:
+		defer func() { <-slots }()
 		return fn()
 	case <-ctx.Done():
 		return context.Cause(ctx)

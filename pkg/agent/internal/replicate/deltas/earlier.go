@@ -51,7 +51,7 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 	return found[:min(len(found), maxEarlier)]
 }
 
-// imagesOf returns the images under a root that is being published or fetched, so that the store has its manifests.
+// imagesOf returns the images under a root, as far as the store has their manifests.
 func (s *Site) imagesOf(root string) []layerdelta.Image {
 	images, _ := layerdelta.Images(root, "", func(digest string) ([]byte, error) {
 		m, _ := s.Content.Local.Store.PeekManifest(digest)
@@ -142,7 +142,7 @@ func (s *Site) registryImages(ctx context.Context, req transfer.Request) (roots 
 	}
 	tags = slices.DeleteFunc(tags, func(tag string) bool { return tag == req.Tag || catalog.SignedDigest(tag) != "" })
 	slices.SortFunc(tags, func(a, b string) int { return tagorder.Compare(b, a) })
-	for _, tag := range append([]string{req.Tag}, tags[:min(len(tags), maxBases)]...) {
+	for _, tag := range append([]string{req.Tag}, tags[:min(len(tags), maxImages)]...) {
 		if d, err := reg.Resolve(ctx, req.Repository, tag); err == nil && d.GetDigest() != req.Root {
 			roots = append(roots, d.GetDigest())
 		}

@@ -3,6 +3,7 @@ package deltas
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -92,11 +93,11 @@ func (l *lanes) until(j *job) (sum time.Duration) {
 }
 
 // decay moves the measured slowness back towards 1. Otherwise, after a busy hour, no delta would seem to pay,
-// and no job would run that could correct the measurement.
+// and no job would run that could correct the measurement. It does so quickly, since each layer costs bytes meanwhile.
 func (l *lanes) decay() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.slowness > 1 {
-		l.slowness = 1 + (l.slowness-1)*0.9
+		l.slowness = math.Sqrt(l.slowness)
 	}
 }

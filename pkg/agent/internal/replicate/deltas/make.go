@@ -137,7 +137,7 @@ func (s *Site) begin(key offerKey, p pair) *offer {
 
 func (s *Site) work(ctx context.Context, p pair, b *build) (answer *transferv1.OfferDeltaResponse, err error) {
 	var estimate layerdelta.Estimate
-	err = s.limited(ctx, func() (err error) {
+	err = withSlot(ctx, s.estimating, func() (err error) {
 		estimate, err = s.estimate(ctx, p)
 		return err
 	})

@@ -22,16 +22,18 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) (err error) 
 			return err
 		}
 		if offer != nil && (a.offer == nil || offer.GetSize() < a.offer.GetSize()*3/4) {
-			a.accept(base, offer)
+			if a.accept(base, offer); offer.GetShared() { // the time to make it does not count
+				a.extendPatience(seconds(offer.GetWaitSeconds()))
+			}
 		}
 		if a.offer != nil && (a.offer.GetSize() < a.Request.Size/2 || a.base.similarity > 0) ||
 			a.rate > 0 && time.Since(began) > a.slack()/3 {
 			break // another base could not gain much
 		}
 	}
-	due = time.Now() // an estimate is rough, so the delta is made even if it promises nothing
+	due = time.Time{} // an estimate is rough, so the delta is made even if it promises nothing
 	if a.offer != nil && a.pays(a.offer.GetSize()) {
-		due = due.Add(seconds(a.offer.GetWaitSeconds()) + a.slack())
+		due = time.Now().Add(seconds(a.offer.GetWaitSeconds()) + a.slack())
 	}
 	for err == nil && a.offer != nil && a.offer.GetDigest() == "" && a.pays(0) {
 		var offer *transferv1.OfferDeltaResponse
@@ -41,21 +43,18 @@ func (a *attempt) negotiate(ctx context.Context, bases []candidate) (err error) 
 	return err
 }
 
-// accept makes an offer the current one. The time to make a delta that several groups use is no loss of this one.
+// accept makes an offer the current one.
 func (a *attempt) accept(base candidate, offer *transferv1.OfferDeltaResponse) {
 	a.mu.Lock()
+	defer a.mu.Unlock()
 	a.base, a.offer = base, offer
-	a.mu.Unlock()
-	if offer.GetShared() {
-		a.extendPatience(seconds(offer.GetWaitSeconds()))
-	}
 }
 
 // answerDue returns when the answer to a question is overdue. On a busy link each answer waits behind content. So an
 // attempt without patience waits no longer than the whole layer would take.
 func (a *attempt) answerDue() time.Time {
 	own, others := a.Left()
-	return time.Now().Add(min(a.slack(), a.transferTime(own+others)+a.patience()))
+	return time.Now().Add(min(a.slack(), a.transferTime(own+others)))
 }
 
 func (a *attempt) offerRequest(d transfer.Delta) *transferv1.OfferDeltaRequest {
@@ -94,7 +93,8 @@ func (a *attempt) ask(ctx context.Context, due time.Time, question func(context.
 	}
 }
 
-// race calls ask. If that is late, it requests the layer meanwhile, and ends ask when the layer is complete.
+// race calls ask. When that is due and no patience is left, it requests the layer meanwhile, and ends ask when the layer
+// is complete. If due is zero, it does so at once.
 func (a *attempt) race(ctx context.Context, due time.Time, ask func(context.Context)) (err error) {
 	asking, stop := context.WithCancel(ctx)
 	answered := make(chan struct{})
@@ -104,7 +104,11 @@ func (a *attempt) race(ctx context.Context, due time.Time, ask func(context.Cont
 		ask(asking)
 	}()
 	if a.rate > 0 {
-		if wait.Sleep(asking, time.Until(due)) {
+		waiting := wait.Sleep(asking, max(time.Until(due), 0))
+		for waiting && !due.IsZero() && a.patience() > 0 {
+			waiting = wait.Sleep(asking, minSlack)
+		}
+		if waiting {
 			err = a.Download(ctx, func() bool { return asking.Err() != nil })
 		}
 		stop()

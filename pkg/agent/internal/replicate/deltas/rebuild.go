@@ -5,11 +5,13 @@ import (
 	"context"
 	"errors"
 	"io"
+	"sync"
 	"time"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
+	"github.com/fanout-io/fanout/internal/delta/recompress"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
@@ -23,6 +25,7 @@ type attempt struct {
 	*transfer.Rebuild
 	rate         int64     // of the link, in bytes per second; 0: the time does not matter
 	patientSince time.Time // see patience
+	libraries    recompress.Set
 
 	// Only the attempt writes these, under Site.mu.
 	base    candidate
@@ -68,7 +71,7 @@ func (s *Site) unregister(a *attempt, result string) {
 		s.addCost(a.Request, a.offer.GetSize())
 	case resultFailed:
 		bounded(s.failed)[a.Request.Digest] = time.Now()
-	case resultNoGain, resultNoOffer:
+	case resultNoGain, resultNoOffer, resultNoBase:
 		s.addCost(a.Request, a.Request.Size)
 	}
 }
@@ -89,14 +92,20 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 		}
 	}
 	bases, err := a.choose(ctx)
-	if err == nil && len(bases) > 0 {
-		err = a.negotiate(ctx, bases)
+	if own, _ := a.Left(); err != nil {
+		return "", err
+	} else if len(bases) == 0 && own > 0 {
+		return resultNoBase, nil
 	}
+	a.libraries = layerdelta.Libraries()
+	return a.rebuildFrom(ctx, bases)
+}
+
+func (a *attempt) rebuildFrom(ctx context.Context, bases []candidate) (result string, err error) {
+	err = a.negotiate(ctx, bases)
 	switch own, _ := a.Left(); {
 	case err != nil:
 		return "", err
-	case len(bases) == 0 && own > 0:
-		return resultNoBase, nil
 	case a.offer == nil && own > 0:
 		return resultNoOffer, nil
 	case !a.pays(a.offer.GetSize()):
@@ -107,7 +116,7 @@ func (a *attempt) run(ctx context.Context) (result string, err error) {
 }
 
 func (a *attempt) delta(base candidate) transfer.Delta {
-	return deltaOf(base.layer, a.Request, uint64(layerdelta.Libraries()))
+	return deltaOf(base.layer, a.Request, uint64(a.libraries))
 }
 
 func (a *attempt) job() *job {
@@ -126,9 +135,12 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 		})
 		return baseErr
 	})
-	if tar != nil {
-		defer tar.Close()
-	}
+	closeBase := sync.OnceFunc(func() {
+		if tar != nil {
+			_ = tar.Close()
+		}
+	})
+	defer closeBase()
 	if err != nil && baseErr == nil && !transfer.SpoolTooSmall(err) {
 		return "", err // another attempt continues the delta
 	}
@@ -156,6 +168,12 @@ func (a *attempt) apply(ctx context.Context) (result string, err error) {
 		return "", context.Cause(ctx)
 	case errors.Is(err, errBehind):
 		return resultNoGain, nil
+	case errors.Is(err, layerdelta.ErrNoScratch) && baseErr == nil && a.libraries&layerdelta.Version2 != 0:
+		a.libraries &^= layerdelta.Version2 // version 1 needs no space but for the base
+		base := a.base
+		a.accept(candidate{}, nil)
+		closeBase()
+		return a.rebuildFrom(ctx, []candidate{base})
 	}
 	a.Logger.Warn("a layer could not be rebuilt from a delta, and is fetched whole", "repository", a.Request.Repository,
 		"digest", a.Request.Digest, "base", a.base.Digest, "error", err)
@@ -173,7 +191,7 @@ func (a *attempt) runUnlessBehind(ctx context.Context, planned time.Duration, st
 	before, _ := a.Left()
 	go func() {
 		for a.rate > 0 && wait.Sleep(ctx, minSlack/2) {
-			if left, _ := a.Left(); time.Since(began)-a.transferTime(before-left) > planned+a.slack() {
+			if left, _ := a.Left(); time.Since(began)-a.transferTime(before-left) > planned+a.slack() && a.patience() == 0 {
 				cancel(errBehind)
 			}
 		}

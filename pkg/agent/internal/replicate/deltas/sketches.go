@@ -1,58 +1,68 @@
 package deltas
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"log/slog"
 	"slices"
 	"sync"
 
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 // maxSketches bounds the sketches of a site, and with them the time of a search. Each takes about 800 bytes.
 const maxSketches = 16384
 
-// sketches has the sketches of the layers that this site has met last. The registry need not have those layers.
+// sketches has the layers that this site has seen most recently, each with its sketch if that was needed. The registry
+// need not have them.
 type sketches struct {
-	store  *store.Store
-	logger *slog.Logger
-	making wait.Locks // by digest
+	store   *store.Store
+	logger  *slog.Logger
+	finding wait.Locks // by digest
 
-	mu       sync.Mutex
-	byDigest map[string]*layer // nil until the store was read
-	order    []*layer          // the oldest first
+	mu     sync.Mutex
+	layers *simplelru.LRU[string, *layer] // by digest; nil until the store was read
 }
 
 // lock locks mu. The first call reads the store.
 func (c *sketches) lock() {
-	if c.mu.Lock(); c.byDigest != nil {
+	if c.mu.Lock(); c.layers != nil {
 		return
 	}
-	c.byDigest = map[string]*layer{}
-	stored, _ := c.store.Sketches() // they can be made again
+	c.layers, _ = simplelru.NewLRU[string, *layer](maxSketches, nil) // only a size below 1 is an error
+	stored, _ := c.store.Sketches()                                  // they can be made again
 	for _, value := range stored {
 		if l := new(layer); json.Unmarshal(value, l) == nil {
-			c.add(l)
+			c.layers.Add(l.Digest, l)
 		}
 	}
 }
 
-func (c *sketches) add(l *layer) {
-	if len(c.order) == maxSketches {
-		delete(c.byDigest, c.order[0].Digest)
-		c.order = slices.Delete(c.order, 0, 1)
+// add remembers a layer, unless it is known and brings no sketch.
+func (c *sketches) add(l layer) {
+	c.lock()
+	defer c.mu.Unlock()
+	if l.Sketch == nil && c.layers.Contains(l.Digest) {
+		return
 	}
-	c.byDigest[l.Digest], c.order = l, append(c.order, l)
+	c.layers.Add(l.Digest, &l)
+	value, _ := json.Marshal(l) // it has only strings, numbers and bytes
+	if err := c.store.AddSketch(value, maxSketches); err != nil {
+		c.logger.Debug("a sketch was not stored", "digest", l.Digest, "error", err) // other parts report a disk that fails
+	}
 }
 
 // get returns the sketch of a layer, or nil.
 func (c *sketches) get(digest string) layerdelta.Sketch {
 	c.lock()
 	defer c.mu.Unlock()
-	if l := c.byDigest[digest]; l != nil {
+	if l, known := c.layers.Peek(digest); known {
 		return l.Sketch
 	}
 	return nil
@@ -60,7 +70,7 @@ func (c *sketches) get(digest string) layerdelta.Sketch {
 
 // obtain returns the sketch of a layer. If there is none, one caller at a time calls find for it.
 func (c *sketches) obtain(ctx context.Context, l layer, find func() (layerdelta.Sketch, error)) (_ layerdelta.Sketch, err error) {
-	done, err := c.making.Lock(ctx, l.Digest)
+	done, err := c.finding.Lock(ctx, l.Digest)
 	if err != nil {
 		return nil, err
 	}
@@ -71,31 +81,44 @@ func (c *sketches) obtain(ctx context.Context, l layer, find func() (layerdelta.
 	if l.Sketch, err = find(); err != nil || len(l.Sketch) == 0 {
 		return nil, err
 	}
-	c.lock()
-	c.add(&l)
-	c.mu.Unlock()
-	value, _ := json.Marshal(l) // it has only strings, numbers and bytes
-	if err := c.store.AddSketch(value, maxSketches); err != nil {
-		c.logger.Debug("a sketch was not stored", "digest", l.Digest, "error", err) // other parts report a disk that fails
-	}
+	c.add(l)
 	return l.Sketch, nil
 }
 
-// like returns the other layers that are similar to one, the newest first.
+// like returns the other layers that are similar to one, and those of about its size that have no sketch. The most
+// similar come first, then those closest in size, and then the newest.
 func (c *sketches) like(target layer) (found []candidate) {
 	c.lock()
-	defer c.mu.Unlock()
-	for _, l := range slices.Backward(c.order) {
-		if similarity := target.Sketch.In(l.Sketch); similarity > 0 && l.Digest != target.Digest {
-			found = append(found, candidate{*l, similarity})
+	all := c.layers.Values()
+	c.mu.Unlock()
+	for _, l := range slices.Backward(all) {
+		one := candidateOf(*l, target)
+		if l.Digest != target.Digest && (one.similarity > 0 || l.Sketch == nil && sizeRatio(l.Size, target.Size) < 2) {
+			found = append(found, one)
 		}
 	}
+	slices.SortStableFunc(found, func(a, b candidate) int {
+		if a.similarity == 0 && b.similarity == 0 {
+			return cmp.Compare(sizeRatio(a.Size, target.Size), sizeRatio(b.Size, target.Size))
+		}
+		return a.compare(b)
+	})
 	return found
+}
+
+// sizeRatio returns the larger of two sizes divided by the smaller.
+func sizeRatio(a, b int64) float64 { return float64(max(a, b)) / float64(max(min(a, b), 1)) }
+
+// Delivered notes a blob that the registry has now, so that it is a base also for other repositories.
+func (s *Site) Delivered(req transfer.Request) {
+	if req.Size >= layerdelta.LeastLayer && s.Config.Delta != "never" {
+		s.sketches.add(layerOf(req))
+	}
 }
 
 // makeSketch reads a layer of this site's registry.
 func (s *Site) makeSketch(ctx context.Context, l layer) (sketch layerdelta.Sketch, err error) {
-	err = s.limited(ctx, func() error {
+	err = withSlot(ctx, s.sketching, func() error {
 		sketch, err = layerdelta.SketchOf(ctx, s.opener(ctx, l))
 		return err
 	})

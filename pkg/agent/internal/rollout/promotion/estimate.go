@@ -2,7 +2,6 @@ package promotion
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -37,12 +36,12 @@ func (pl *Planner) missingBytes(
 func estimate(
 	r *catalogv1.Rollout, sites []*adminv1.PreflightSite, ready []*adminv1.ReadyResponse, limits *budgets.Limits, now time.Time,
 ) {
-	links, spared := map[string]status.Link{}, map[string]float64{}
+	links, savings := map[string]status.Link{}, map[string]int64{}
 	for i, s := range sites { // only a carrier uses deltas
-		spared[s.GetGroup()] = min(max(spared[s.GetGroup()], ready[i].GetSparedShare()), 1)
+		savings[s.GetGroup()] = max(savings[s.GetGroup()], ready[i].GetExpectedSaving())
 	}
 	toFetch := func(s *adminv1.PreflightSite) int64 {
-		return int64(math.Ceil(float64(s.GetBytesMissing()) * (1 - spared[s.GetGroup()])))
+		return max(s.GetBytesMissing()-savings[s.GetGroup()], min(s.GetBytesMissing(), 1))
 	}
 	for i, s := range sites { // a group fetches only what none of its members has
 		l, seen := links[s.GetGroup()]

@@ -23,7 +23,7 @@ func TestEstimate(t *testing.T) {
 	for _, rate := range []int64{10, 0, 100, 0, 10, 0, 100, 0, 10} {
 		ready = append(ready, &adminv1.ReadyResponse{Rate: rate})
 	}
-	ready[6].SparedShare, ready[7] = 0.5, nil
+	ready[6].ExpectedSaving, ready[7] = 500, nil
 	estimate(nil, sites, ready, budgets.NewLimits(catalog.New().Snapshot(), "hq", nil), time.Now())
 	for i, want := range []float64{100, 200, 100, 0, 100, 0, 5, -1, -1} {
 		if got := sites[i].GetSeconds(); got != want {

@@ -60,8 +60,8 @@ type Doctor struct {
 	Spool    *store.Spool
 	Faults   *faults.Known
 	Fetcher  *transfer.Fetcher
-	// SparedShare returns the part of a repository's layers that deltas have saved recently.
-	SparedShare func(repo string) float64
+	// ImageSaving returns how many of the missing bytes of an image deltas are expected to save.
+	ImageSaving func(repo string, missing int64) int64
 	Explainer   *causes.Explainer
 
 	Registry  *local.Registry // nil at a witness

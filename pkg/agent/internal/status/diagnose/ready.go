@@ -28,11 +28,9 @@ func (d *Doctor) Readiness(ctx context.Context, needs []*adminv1.Need) *adminv1.
 		return r // a witness receives nothing
 	}
 	r.Rate = d.Fetcher.LinkRate()
-	var missing, spared float64
 	for _, n := range needs {
-		missing, spared = missing+float64(n.GetBytes()), spared+float64(n.GetBytes())*d.SparedShare(n.GetRepository())
+		r.ExpectedSaving += d.ImageSaving(n.GetRepository(), n.GetBytes())
 	}
-	r.SparedShare = spared / max(missing, 1)
 	// The tags of a rollout change at the same time, as many at once as a delivery has steps.
 	r.MixedSeconds = d.Registry.TagTime.Get().Seconds() * float64((len(needs)+wait.ParallelSteps-1)/wait.ParallelSteps)
 	checks := []Check{d.RegistryAnswers(ctx), d.spoolSpace(needs)}

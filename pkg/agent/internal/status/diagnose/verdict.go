@@ -422,7 +422,7 @@ func (v *verdict) delivering(last *adminv1.WhyHop) (string, string) {
 		if s, above := v.contentStuck(); s != "" {
 			return v.because(fmt.Sprintf("%s, but nothing arrives: %s.", text, s), above)
 		}
-		if step := view.DeltaStep(b.GetDeltaStep()); step != "" {
+		if step := states.DeltaSteps[b.GetDeltaStep()].Text; step != "" {
 			text += fmt.Sprintf("; blob %s: %s", digests.Short(b.GetDigest()), step)
 		} else if b.GetSource() != "" {
 			text += ", requested from " + b.GetSource()

@@ -1,0 +1,19 @@
+package wait
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// Repeat calls fn at an interval, until ctx ends or stop is called. stop waits for a call that is running.
+func Repeat(ctx context.Context, every time.Duration, fn func()) (stop func()) {
+	ticking, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() {
+		for Sleep(ticking, every) {
+			fn()
+		}
+	})
+	return func() { cancel(); running.Wait() }
+}
