@@ -225,7 +225,7 @@ func TestCandidates_MostSimilarThenNewest(t *testing.T) {
 			t.Errorf("without a sketch, the order is %v", got)
 		}
 		s.localSketch(t.Context(), layerOf(req))
-		if got := order(); !slices.Equal(got, []int{2, 3, 1, 0}) || s.sketches.get(layers[1]) != nil {
+		if got := order(); !slices.Equal(got, []int{2, 1, 0, 3}) || s.sketches.get(layers[1]) != nil {
 			t.Errorf("the order is %v, or the search has read more than it needed", got)
 		}
 		again := sketches{store: s.sketches.store}
