@@ -456,19 +456,16 @@ func TestBusyTagIsDeletedDuringALossOfData(t *testing.T) {
 	})
 }
 
-// TestOnlyTheCityHasTheBase: a frozen province keeps its new images in another repository, where they are no base. So it
-// takes a layer whole, and forwards one delta of it to both cities.
+// TestOnlyTheCityHasTheBase: a province without a registry forwards one delta to both cities.
 func TestOnlyTheCityHasTheBase(t *testing.T) {
 	scenario(t, func(s *sim) {
 		hq := s.addGroup(nil, "hq", groupSpec{registries: 1})
-		province := s.addGroup(hq, "province", groupSpec{registries: 1, harbor: true, private: true, rate: world.Mbit})
+		province := s.addGroup(hq, "province", groupSpec{witness: true, rate: world.Mbit})
 		for _, city := range []string{"city1", "city2"} {
 			s.addGroup(province, city, groupSpec{registries: 1, deltas: true, rate: world.Mbit})
 		}
 		s.start()
-		r, until := rand.New(rand.NewPCG(1, 1)), timestamppb.New(time.Now().Add(time.Minute))
-		_, err := ask(province, (*process).SetFreeze, &adminv1.SetFreezeRequest{Reason: "test", Until: until})
-		s.must(err)
+		r := rand.New(rand.NewPCG(1, 1))
 		for i := range uint64(2) { // the layers have nothing in common, but a delta compresses them
 			f, img := s.ref(fmt.Sprint("app/web:", i)), &image{repo: "app/web", blobs: map[string][]byte{}}
 			img.top = img.add(registrytest.NewImage(i, hex.AppendEncode(nil, registrytest.Bytes(i, 200<<10))))
