@@ -13,8 +13,8 @@ const (
 	// maxSketched bounds the layers that one search reads to make their sketches. It reads no more once it has found
 	// one that is goodEnough.
 	maxSketched, goodEnough = 8, 0.8
-	// maxCandidates bounds the layers that one search returns, and maxLookups those that it looks up in the store.
-	maxCandidates, maxLookups = 16, 256
+	// maxLookups bounds the layers that it looks up in the store.
+	maxLookups = 256
 )
 
 // candidate is a layer that may be the base of a delta.
@@ -50,11 +50,11 @@ func (s *Site) candidates(ctx, sketching context.Context, req transfer.Request) 
 		list = append(list, candidateOf(l, target))
 	}
 	if target.Sketch == nil {
-		return list[:min(len(list), maxCandidates)]
+		return list
 	}
 	others := s.sketches.like(target)
 	for _, c := range others[:min(len(others), maxLookups)] {
-		if !earlier[c.Digest] && len(list) < len(earlier)+maxCandidates/2 && s.locate(&c.layer) {
+		if !earlier[c.Digest] && s.locate(&c.layer) {
 			list = append(list, c)
 		}
 	}
@@ -67,7 +67,7 @@ func (s *Site) candidates(ctx, sketching context.Context, req transfer.Request) 
 	}
 	list = slices.DeleteFunc(list, func(c candidate) bool { return c.similarity == 0 && !earlier[c.Digest] })
 	slices.SortStableFunc(list, candidate.compare)
-	return list[:min(len(list), maxCandidates)]
+	return list
 }
 
 // locate reports whether the store names a layer or its hold, or whether the layer is arriving. If its image is gone, it

@@ -58,7 +58,8 @@ func (a *attempt) choose(ctx context.Context) (bases []candidate, err error) {
 func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 	f, arriving := a.flightOf(c.Digest)
 	if !arriving || !a.worthWaiting(c, f) || !a.waitFor(c.Digest) {
-		return false
+		has, _ := a.Content.Local.Store.HasBlob(c.Repository, c.Digest) // it may have arrived just now
+		return has && a.localSize(ctx, c.layer) == c.Size
 	}
 	defer a.waitFor("")
 	for moved := time.Now(); time.Since(moved) < baseStall && wait.Sleep(ctx, basePoll); {
@@ -68,7 +69,7 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 		}
 		if a.extendPatience(0); (!arriving || f.Have == f.Size) && a.localSize(ctx, c.layer) == c.Size {
 			return true
-		} else if !arriving || f.Have < f.Size && !a.worthWaiting(c, f) {
+		} else if !arriving || !a.worthWaiting(c, f) {
 			break
 		}
 	}
@@ -79,7 +80,7 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 func (a *attempt) worthWaiting(c candidate, f transfer.Progress) bool {
 	own, _ := a.Left()
 	priority, left := a.Content.Refs.Priority(catalog.Ref{Repository: f.Request.Repository, Tag: f.Request.Tag})
-	needed := left > 0 // by this site, and not only by others
+	needed := left > 0 || f.Have == f.Size // by this site, and not only by others
 	return needed && !f.Queued && priority >= a.Priority() && f.Size-f.Have <= 2*own && a.expect(c) < own/2 &&
 		(a.rate < slowLink || a.patience() > 0)
 }
