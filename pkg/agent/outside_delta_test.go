@@ -280,7 +280,10 @@ func TestDelta_Faults(t *testing.T) {
 		before, during func(hq, gd *site)
 		failed         float64
 	}{
-		"a wrong base": {before: func(_, gd *site) { gd.replaceBlob(registry.DigestOf(old), other(old)) }, failed: 1},
+		"a wrong base": {failed: 1, before: func(_, gd *site) {
+			gd.agent.Store.Spool().Evict(registry.DigestOf(old))
+			gd.replaceBlob(registry.DigestOf(old), other(old))
+		}},
 		"a false delta": {
 			before: func(hq, _ *site) { hq.replaceBlob(registry.DigestOf(next), other(next)) },
 			during: func(hq, _ *site) { hq.replaceBlob(registry.DigestOf(next), next) }, failed: 1,

@@ -74,10 +74,12 @@ func (s *Site) candidates(ctx, sketching context.Context, req transfer.Request) 
 // names another repository that has it. It asks no registry.
 func (s *Site) locate(l *layer) bool {
 	local := s.Content.Local
+	_, arriving := s.flightOf(l.Digest) // a layer goes from its flight to the spool, and then to the registry
+	arriving = arriving || s.inSpool(l.Digest)
 	has, _ := local.Store.HasBlob(l.Repository, l.Digest)
 	held, _ := local.Registry.HasHold(l.Repository, l.Root)
 	purged := s.Content.Desired.Catalog().Purged(l.Repository, l.Root)
-	if (has || held) && !purged {
+	if (arriving || has || held) && !purged {
 		return true
 	}
 	repos, _ := local.Store.BlobRepositories(l.Digest) // by their names in the registry
@@ -87,8 +89,7 @@ func (s *Site) locate(l *layer) bool {
 			return true
 		}
 	}
-	_, arriving := s.flightOf(l.Digest)
-	return arriving && !purged
+	return false
 }
 
 func (s *Site) flightOf(digest string) (transfer.Progress, bool) {

@@ -19,7 +19,7 @@ const (
 	basePoll, baseStall = 250 * time.Millisecond, time.Minute
 )
 
-// choose returns the best bases that this site's registry has. It may wait for one that is arriving.
+// choose returns the best bases that this site has. It may wait for one that is arriving.
 func (a *attempt) choose(ctx context.Context) (bases []candidate, err error) {
 	a.SetStep(transferv1.DeltaStep_DELTA_STEP_BASE)
 	target, due := layerOf(a.Request), a.answerDue()
@@ -44,7 +44,7 @@ func (a *attempt) choose(ctx context.Context) (bases []candidate, err error) {
 		if onlyAlike && c.unrelated {
 			continue
 		}
-		if a.localSize(ctx, c.layer) == c.Size || len(bases) == 0 && a.awaitBase(ctx, c) {
+		if a.has(ctx, c) || len(bases) == 0 && a.awaitBase(ctx, c) {
 			if bases = append(bases, c); len(bases) == maxBases {
 				break
 			}
@@ -53,13 +53,17 @@ func (a *attempt) choose(ctx context.Context) (bases []candidate, err error) {
 	return bases, context.Cause(ctx)
 }
 
-// awaitBase waits for a candidate that this site is fetching, if that pays, and reports whether the registry has it then.
+// has reports whether this site can read a candidate now. One that has just arrived may be only in the spool.
+func (a *attempt) has(ctx context.Context, c candidate) bool {
+	return a.inSpool(c.Digest) && !a.Content.Desired.Catalog().Purged(c.Repository, c.Root) || a.localSize(ctx, c.layer) == c.Size
+}
+
+// awaitBase waits for a candidate that this site is fetching, if that pays, and reports whether the site has it then.
 // So of many similar layers, one travels whole.
 func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 	f, arriving := a.flightOf(c.Digest)
 	if !arriving || !a.worthWaiting(c, f) || !a.waitFor(c.Digest) {
-		has, _ := a.Content.Local.Store.HasBlob(c.Repository, c.Digest) // it may have arrived just now
-		return has && a.localSize(ctx, c.layer) == c.Size
+		return !arriving && c.similarity > 0 && a.has(ctx, c) // it may have arrived just now
 	}
 	defer a.waitFor("")
 	for moved := time.Now(); time.Since(moved) < baseStall && wait.Sleep(ctx, basePoll); {
@@ -67,7 +71,7 @@ func (a *attempt) awaitBase(ctx context.Context, c candidate) bool {
 		if f, arriving = a.flightOf(c.Digest); f.Have > before || f.Rate > 0 || a.attemptFor(c.Digest) != nil {
 			moved = time.Now()
 		}
-		if a.extendPatience(0); (!arriving || f.Have == f.Size) && a.localSize(ctx, c.layer) == c.Size {
+		if a.extendPatience(0); (!arriving || f.Have == f.Size) && a.has(ctx, c) {
 			return true
 		} else if !arriving || !a.worthWaiting(c, f) {
 			break

@@ -172,8 +172,19 @@ func (s *Site) sizeOf(ctx context.Context, l layer) int64 {
 	return 0
 }
 
+// opener reads a layer from the spool, or else from the registry.
 func (s *Site) opener(ctx context.Context, l layer) layerdelta.Opener {
-	return func() (io.ReadCloser, error) { return s.Content.OpenBlob(ctx, l.Repository, l.Digest, 0, l.Size) }
+	return func() (io.ReadCloser, error) {
+		if s.inSpool(l.Digest) {
+			if r, err := s.Content.Local.Store.Spool().Open(l.Digest); err == nil {
+				return struct {
+					io.Reader
+					io.Closer
+				}{io.NewSectionReader(r, 0, r.Size()), r}, nil
+			}
+		}
+		return s.Content.OpenBlob(ctx, l.Repository, l.Digest, 0, l.Size)
+	}
 }
 
 // unpack copies the tar of a base into a temporary file, where no clean-up of the registry removes it.

@@ -126,7 +126,7 @@ func TestOffer_MakesDeltaOnceAndOnDemand(t *testing.T) {
 		parttest.Pass(2 * idleTimeout) // the cancelled build must not count as failed
 		req.Make = true
 		offer := s.wantOffer(req, nil)
-		if !s.isSpooled(offer) || offer.GetSize() > 4<<10 {
+		if !s.inSpool(offer.GetDigest()) || offer.GetSize() > 4<<10 {
 			t.Fatalf("the offer is %v, want a small delta in the spool", offer)
 		}
 		s.remote.Requests() // empties the list
@@ -134,7 +134,7 @@ func TestOffer_MakesDeltaOnceAndOnDemand(t *testing.T) {
 			t.Error("a second offer has read the registry")
 		}
 		s.must(s.Content.Local.Store.Spool().Remove(offer.GetDigest(), nil))
-		if s.wantOffer(req, nil); !s.isSpooled(offer) {
+		if s.wantOffer(req, nil); !s.inSpool(offer.GetDigest()) {
 			t.Error("an evicted delta was not made again with the same digest")
 		}
 	})

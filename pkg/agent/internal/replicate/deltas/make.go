@@ -100,7 +100,7 @@ func (s *Site) begin(key offerKey, p pair) *offer {
 			b.idle.Reset(idleTimeout)
 			return o
 		}
-		if o.answer != nil && s.isSpooled(o.answer) || b.err != nil && b.err != errUnwanted && time.Since(b.endedAt) < makeBackoff {
+		if o.answer != nil && s.inSpool(o.answer.GetDigest()) || b.err != nil && b.err != errUnwanted && time.Since(b.endedAt) < makeBackoff {
 			return o
 		}
 	}

@@ -77,7 +77,7 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	}
 	s.noteAsker(req)
 	key := keyOf(req.GetPurpose(), req.GetDelta())
-	if answer := s.known(key); answer != nil && s.isSpooled(answer) {
+	if answer := s.known(key); answer != nil && s.inSpool(answer.GetDigest()) {
 		return answer, nil
 	}
 	if base.Size = s.localSize(ctx, base); base.Size > 0 {
@@ -149,8 +149,8 @@ func (s *Site) known(key offerKey) *transferv1.OfferDeltaResponse {
 	return nil
 }
 
-func (s *Site) isSpooled(answer *transferv1.OfferDeltaResponse) bool {
-	st, err := s.Content.Local.Store.Spool().Stat(answer.GetDigest())
+func (s *Site) inSpool(digest string) bool {
+	st, err := s.Content.Local.Store.Spool().Stat(digest)
 	return err == nil && st.Committed
 }
 
