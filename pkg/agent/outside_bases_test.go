@@ -81,6 +81,11 @@ func TestDelta_Bases(t *testing.T) {
 			hq.pushByDigest("prod/web", old)
 			gd.push("prod/web:old", old)
 		}},
+		"another repository, which the registry had already": {before: func(hq, gd *site) {
+			img := registrytest.NewImage(3, system[:mib/3])
+			gd.push("prod/db:1", img)
+			hq.quiet("prod/db:1", hq.push("prod/db:1", img))
+		}},
 		"another repository, from a disk": {before: func(hq, gd *site) {
 			hq.stopLink("hq/gd")
 			digest := hq.push("base/os:1", registrytest.NewImage(3, system[:mib/3]))

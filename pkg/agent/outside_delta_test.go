@@ -281,7 +281,7 @@ func TestDelta_Faults(t *testing.T) {
 		failed         float64
 	}{
 		"a wrong base": {failed: 1, before: func(_, gd *site) {
-			gd.agent.Store.Spool().Evict(registry.DigestOf(old))
+			_ = gd.agent.Store.Spool().Remove(registry.DigestOf(old), nil) // or it would be the base
 			gd.replaceBlob(registry.DigestOf(old), other(old))
 		}},
 		"a false delta": {

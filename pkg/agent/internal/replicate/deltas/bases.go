@@ -59,6 +59,13 @@ func (s *Site) candidates(ctx, sketching context.Context, req transfer.Request) 
 		}
 	}
 	found := func(c candidate) bool { return c.similarity >= goodEnough }
+	if len(earlier) == 0 && !slices.ContainsFunc(list, found) {
+		for _, l := range s.siblingLayers(req) {
+			if !slices.ContainsFunc(list, func(c candidate) bool { return c.Digest == l.Digest }) {
+				list = append(list, candidate{layer: l})
+			}
+		}
+	}
 	for i, made := 0, 0; i < len(list) && made < maxSketched && !slices.ContainsFunc(list, found); i++ {
 		if l := list[i].layer; l.Sketch == nil && s.localSize(sketching, l) == l.Size {
 			l.Sketch, made = s.localSketch(sketching, l), made+1

@@ -3,6 +3,7 @@ package deltas
 import (
 	"cmp"
 	"context"
+	"path"
 	"slices"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -48,6 +49,37 @@ func (s *Site) earlierLayers(ctx context.Context, req transfer.Request) (found [
 		}
 	}
 	slices.SortStableFunc(found, func(a, b layer) int { return cmp.Compare(rank[a.Digest], rank[b.Digest]) })
+	return found[:min(len(found), maxEarlier)]
+}
+
+// siblingLayers returns the layers of about a blob's size in the last images that this site shows of the repositories
+// beside the blob's. The site may have had them before its agent did, so that nothing else names them.
+func (s *Site) siblingLayers(req transfer.Request) (found []layer) {
+	snap, read := s.Content.Desired.Catalog(), 0
+	for repo := range snap.Repositories(path.Join(path.Dir(req.Repository), "*")) {
+		if read++; read > maxRecords {
+			break
+		}
+		var last catalog.Ref
+		var newest uint64
+		for ref, revision := range snap.Refs(repo) {
+			if revision > newest && catalog.SignedDigest(ref.Tag) == "" {
+				last, newest = ref, revision
+			}
+		}
+		st, err := s.Content.Refs.Stored(last)
+		if err != nil || st.Base == "" {
+			continue
+		}
+		for _, image := range s.imagesOf(st.Base) {
+			for _, b := range image.Layers {
+				if b.Digest != req.Digest && sizeRatio(b.Size, req.Size) < sameLayer && s.sketches.get(b.Digest) == nil {
+					found = append(found, layer{Blob: b, Repository: repo, Root: st.Base})
+				}
+			}
+		}
+	}
+	slices.SortStableFunc(found, func(a, b layer) int { return cmp.Compare(sizeRatio(a.Size, req.Size), sizeRatio(b.Size, req.Size)) })
 	return found[:min(len(found), maxEarlier)]
 }
 
