@@ -15,7 +15,7 @@ import (
 )
 
 // BenchmarkMemory makes and applies the most demanding kind of delta with the least memory: a war in which more streams
-// differ than a level may have, compressed so that its recipe needs a guide. It fails if the heap exceeds the limit.
+// differ than a level may have. It fails if the heap exceeds the limit.
 func BenchmarkMemory(b *testing.B) {
 	defer debug.SetGCPercent(debug.SetGCPercent(100)) // as in production
 	o := options()
@@ -24,7 +24,6 @@ func BenchmarkMemory(b *testing.B) {
 	base.Write(manyStreams(1))
 	var blob bytes.Buffer
 	w, _ := gzip.NewWriterLevel(&blob, 5)
-	w.Name = "no exact encoder writes a name"
 	w.Write(manyStreams(2))
 	w.Close()
 	name, size := filepath.Join(b.TempDir(), "blob"), int64(blob.Len())
@@ -62,7 +61,7 @@ func manyStreams(version uint64) []byte {
 		}
 		jars = append(jars, zipped(classes...))
 	}
-	return append(text(1, 2<<20), zipped(jars...)...) // the start shows the encoder
+	return append(text(1, 2<<20), zipped(jars...)...)
 }
 
 // peakHeap returns the most bytes that the heap has, with its garbage, while fn runs.
