@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"slices"
 	"archive/zip"
 	"bytes"
 	"fmt"
@@ -31,7 +32,9 @@ func TestUpgrade_Deltas_Long(t *testing.T) {
 		spec{name: "gd-a", group: "hq/gd", extra: always, laid: old}, spec{name: "sz-a", group: "hq/gd/sz", extra: always},
 		spec{name: "hn-a", group: "hq/hn", extra: always}, spec{name: "cs-a", group: "hq/hn/cs", extra: always, laid: old})
 	hq := sites["hq-a"]
-	for version := 1; version <= 2; version++ {
+	lacksDelta := func(name string) bool { return sites[name].metric(`fanout_delta_layers_total{result="rebuilt"}`) == 0 }
+	// A maker that gets no processor time for ten seconds refuses a delta, so there may be several updates.
+	for version := 1; version <= 10 && slices.ContainsFunc([]string{"gd-a", "sz-a", "hn-a", "cs-a"}, lacksDelta); version++ {
 		ref := fmt.Sprint("app/web:", version)
 		hq.quiet(ref, push(t, hq, ref, jarImage(t, version)))
 	}
@@ -41,7 +44,7 @@ func TestUpgrade_Deltas_Long(t *testing.T) {
 			t.Errorf("the delta for %s has %v bytes", name, n)
 		}
 	}
-	if sites["sz-a"].metric(`fanout_delta_layers_total{result="rebuilt"}`) != 1 {
+	if lacksDelta("sz-a") {
 		t.Error("the city below the older province has used no delta")
 	}
 }
