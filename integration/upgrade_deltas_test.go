@@ -1,12 +1,12 @@
 package integration
 
 import (
-	"slices"
 	"archive/zip"
 	"bytes"
 	"fmt"
 	"io"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -40,7 +40,7 @@ func TestUpgrade_Deltas_Long(t *testing.T) {
 	}
 	for name, opened := range map[string]bool{"gd-a": false, "cs-a": false, "hn-a": true} {
 		s := sites[name]
-		if n := s.metric(`fanout_transfer_link_bytes_total{reason="delta"}`); n == 0 || (n < 20_000) != opened {
+		if n := s.metric(`fanout_transfer_link_bytes_total{reason="delta"}`); n == 0 || (n < 5000) != opened {
 			t.Errorf("the delta for %s has %v bytes", name, n)
 		}
 	}
