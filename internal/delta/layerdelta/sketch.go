@@ -9,8 +9,6 @@ import (
 	"slices"
 
 	"github.com/klauspost/compress/flate"
-
-	"github.com/fanout-io/fanout/internal/delta/cores"
 )
 
 // A Sketch is a sample of a layer's content, by which layers are compared. Each run of 32 bytes in the tar, and in the
@@ -40,12 +38,10 @@ var gear = func() (table [256]uint64) {
 	return table
 }()
 
-// SketchOf reads a layer, and returns its sketch.
+// SketchOf reads a layer, and returns its sketch. It runs at the usual priority, since even a first layer waits for it.
 func SketchOf(ctx context.Context, open Opener) (s Sketch, err error) {
 	w := &sketcher{limit: math.MaxUint64, left: sketchedBytes}
-	err = cores.Run(func() error {
-		return withTar(open, func(tar io.Reader) error { return w.read(ctx, io.LimitReader(tar, sketchedBytes), 0) })
-	})
+	err = withTar(open, func(tar io.Reader) error { return w.read(ctx, io.LimitReader(tar, sketchedBytes), 0) })
 	if err != nil {
 		return nil, err
 	}
