@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/fanout-io/fanout/pkg/store"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
@@ -67,6 +68,14 @@ func (r *Rebuild) Left() (own, others int64) {
 		}
 	}
 	return r.fl.left(), others
+}
+
+// Overtakes reports whether blobs of a lower priority are being fetched.
+func (r *Rebuild) Overtakes() bool {
+	return slices.ContainsFunc(r.fl.f.allFlights(), func(other *flight) bool {
+		rank := other.ranked.Load()
+		return rank != nil && rank.Priority < r.Priority() && other.left() > 0
+	})
 }
 
 // LinkRate returns the bytes per second that the link may carry now. If that is not known, it requests the blob until

@@ -38,6 +38,9 @@ func (a *attempt) extendPatience(after time.Duration) { a.patientSince = time.No
 // mayPay reports whether it is worth asking for a delta.
 func (a *attempt) mayPay() bool {
 	own, _ := a.Left()
+	if a.transferTime(own) < minSlack && a.Overtakes() {
+		return false // each answer waits behind the backlog, and would take longer than the layer
+	}
 	return a.rate > 0 && own > 0 && (a.patience() > 0 || a.rate <= fastLink && a.transferTime(own) >= shortTransfer)
 }
 
