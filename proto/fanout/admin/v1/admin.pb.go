@@ -1064,7 +1064,9 @@ type TreeGroup struct {
 	DetachedSince *timestamppb.Timestamp `protobuf:"bytes,24,opt,name=detached_since,json=detachedSince,proto3" json:"detached_since,omitempty"`
 	// answers means that the group's root can be reached. state may still be "unreachable", because of another
 	// member.
-	Answers       bool `protobuf:"varint,25,opt,name=answers,proto3" json:"answers,omitempty"`
+	Answers bool `protobuf:"varint,25,opt,name=answers,proto3" json:"answers,omitempty"`
+	// display_name is how people call the group. Empty: headquarters has given it none.
+	DisplayName   string `protobuf:"bytes,30,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1244,6 +1246,13 @@ func (x *TreeGroup) GetAnswers() bool {
 		return x.Answers
 	}
 	return false
+}
+
+func (x *TreeGroup) GetDisplayName() string {
+	if x != nil {
+		return x.DisplayName
+	}
+	return ""
 }
 
 // TreeMember is the status of one site.
@@ -1575,7 +1584,9 @@ type WhereRequest struct {
 	// watch continues the stream with each change.
 	Watch bool `protobuf:"varint,2,opt,name=watch,proto3" json:"watch,omitempty"`
 	// reported asks for what sites have reported, without asking them again.
-	Reported      bool `protobuf:"varint,3,opt,name=reported,proto3" json:"reported,omitempty"`
+	Reported bool `protobuf:"varint,3,opt,name=reported,proto3" json:"reported,omitempty"`
+	// group limits the answer to the sites of this group and of those below it. An older agent ignores it.
+	Group         string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1629,6 +1640,13 @@ func (x *WhereRequest) GetReported() bool {
 		return x.Reported
 	}
 	return false
+}
+
+func (x *WhereRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
 }
 
 // WhereResponse is the status of one ref at every site.
@@ -3230,7 +3248,9 @@ type DescribeResponse struct {
 	// settings are those on which all members of the group agree. Only members of the group know them.
 	Settings *v11.GroupSettings `protobuf:"bytes,25,opt,name=settings,proto3" json:"settings,omitempty"`
 	// keep_rule is absent if the group shows everything, or if its keep counts tags.
-	KeepRule      *v11.KeepRule `protobuf:"bytes,30,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
+	KeepRule *v11.KeepRule `protobuf:"bytes,30,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
+	// values are the group's settings that headquarters can set, each with its source.
+	Values        []*GroupValue `protobuf:"bytes,40,rep,name=values,proto3" json:"values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3443,6 +3463,13 @@ func (x *DescribeResponse) GetSettings() *v11.GroupSettings {
 func (x *DescribeResponse) GetKeepRule() *v11.KeepRule {
 	if x != nil {
 		return x.KeepRule
+	}
+	return nil
+}
+
+func (x *DescribeResponse) GetValues() []*GroupValue {
+	if x != nil {
+		return x.Values
 	}
 	return nil
 }
@@ -10557,6 +10584,473 @@ func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
 	return nil
 }
 
+// CheckSettingsRequest has the requests that a client is about to send. Each may be absent.
+type CheckSettingsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// budgets is the request for SetBudgets.
+	Budgets *SetBudgetsRequest `protobuf:"bytes,1,opt,name=budgets,proto3" json:"budgets,omitempty"`
+	// policies is the request for SetPolicies.
+	Policies *SetPoliciesRequest `protobuf:"bytes,2,opt,name=policies,proto3" json:"policies,omitempty"`
+	// plans are the requests for SetPlan.
+	Plans []*SetPlanRequest `protobuf:"bytes,3,rep,name=plans,proto3" json:"plans,omitempty"`
+	// access is the request for SetAccess.
+	Access *SetAccessRequest `protobuf:"bytes,4,opt,name=access,proto3" json:"access,omitempty"`
+	// groups is the request for SetGroupConfigs.
+	Groups        *SetGroupConfigsRequest `protobuf:"bytes,5,opt,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckSettingsRequest) Reset() {
+	*x = CheckSettingsRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckSettingsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckSettingsRequest) ProtoMessage() {}
+
+func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckSettingsRequest.ProtoReflect.Descriptor instead.
+func (*CheckSettingsRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+}
+
+func (x *CheckSettingsRequest) GetBudgets() *SetBudgetsRequest {
+	if x != nil {
+		return x.Budgets
+	}
+	return nil
+}
+
+func (x *CheckSettingsRequest) GetPolicies() *SetPoliciesRequest {
+	if x != nil {
+		return x.Policies
+	}
+	return nil
+}
+
+func (x *CheckSettingsRequest) GetPlans() []*SetPlanRequest {
+	if x != nil {
+		return x.Plans
+	}
+	return nil
+}
+
+func (x *CheckSettingsRequest) GetAccess() *SetAccessRequest {
+	if x != nil {
+		return x.Access
+	}
+	return nil
+}
+
+func (x *CheckSettingsRequest) GetGroups() *SetGroupConfigsRequest {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+// CheckSettingsResponse means that headquarters would accept all changes.
+type CheckSettingsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// warnings are about settings that probably do not do what their author meant.
+	Warnings []string `protobuf:"bytes,1,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// effects say what the settings of groups would change in the registries.
+	Effects       []*GroupEffect `protobuf:"bytes,2,rep,name=effects,proto3" json:"effects,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckSettingsResponse) Reset() {
+	*x = CheckSettingsResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckSettingsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckSettingsResponse) ProtoMessage() {}
+
+func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckSettingsResponse.ProtoReflect.Descriptor instead.
+func (*CheckSettingsResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+}
+
+func (x *CheckSettingsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CheckSettingsResponse) GetEffects() []*GroupEffect {
+	if x != nil {
+		return x.Effects
+	}
+	return nil
+}
+
+// GroupEffect is what changed settings do to each of some groups. It is an estimate from the catalog of headquarters.
+type GroupEffect struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// groups are sorted.
+	Groups []string `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
+	// fetched is the number of tags that a group gets.
+	Fetched uint64 `protobuf:"varint,2,opt,name=fetched,proto3" json:"fetched,omitempty"`
+	// fetched_bytes is the size of their blobs that it lacks, without deltas. 0: none, or not known.
+	FetchedBytes int64 `protobuf:"varint,3,opt,name=fetched_bytes,json=fetchedBytes,proto3" json:"fetched_bytes,omitempty"`
+	// removed is the number of tags that it removes.
+	Removed uint64 `protobuf:"varint,4,opt,name=removed,proto3" json:"removed,omitempty"`
+	// left is the number of tags that stay in its registries, and no longer follow headquarters.
+	Left uint64 `protobuf:"varint,5,opt,name=left,proto3" json:"left,omitempty"`
+	// waits says why the removals would wait for approval. Empty: they would not.
+	Waits         string `protobuf:"bytes,6,opt,name=waits,proto3" json:"waits,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupEffect) Reset() {
+	*x = GroupEffect{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupEffect) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupEffect) ProtoMessage() {}
+
+func (x *GroupEffect) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupEffect.ProtoReflect.Descriptor instead.
+func (*GroupEffect) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+}
+
+func (x *GroupEffect) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *GroupEffect) GetFetched() uint64 {
+	if x != nil {
+		return x.Fetched
+	}
+	return 0
+}
+
+func (x *GroupEffect) GetFetchedBytes() int64 {
+	if x != nil {
+		return x.FetchedBytes
+	}
+	return 0
+}
+
+func (x *GroupEffect) GetRemoved() uint64 {
+	if x != nil {
+		return x.Removed
+	}
+	return 0
+}
+
+func (x *GroupEffect) GetLeft() uint64 {
+	if x != nil {
+		return x.Left
+	}
+	return 0
+}
+
+func (x *GroupEffect) GetWaits() string {
+	if x != nil {
+		return x.Waits
+	}
+	return ""
+}
+
+// GroupConfigsRequest has no fields.
+type GroupConfigsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupConfigsRequest) Reset() {
+	*x = GroupConfigsRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupConfigsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupConfigsRequest) ProtoMessage() {}
+
+func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupConfigsRequest.ProtoReflect.Descriptor instead.
+func (*GroupConfigsRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+}
+
+// GroupConfigsResponse has the agent's copy of the settings of groups.
+type GroupConfigsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// configs is absent if there are none.
+	Configs       *v11.GroupConfigs `protobuf:"bytes,1,opt,name=configs,proto3" json:"configs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupConfigsResponse) Reset() {
+	*x = GroupConfigsResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupConfigsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupConfigsResponse) ProtoMessage() {}
+
+func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupConfigsResponse.ProtoReflect.Descriptor instead.
+func (*GroupConfigsResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+}
+
+func (x *GroupConfigsResponse) GetConfigs() *v11.GroupConfigs {
+	if x != nil {
+		return x.Configs
+	}
+	return nil
+}
+
+// SetGroupConfigsRequest changes the settings of groups.
+type SetGroupConfigsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// configs replace all of them.
+	Configs       *v11.GroupConfigs `protobuf:"bytes,1,opt,name=configs,proto3" json:"configs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetGroupConfigsRequest) Reset() {
+	*x = SetGroupConfigsRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetGroupConfigsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetGroupConfigsRequest) ProtoMessage() {}
+
+func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetGroupConfigsRequest.ProtoReflect.Descriptor instead.
+func (*SetGroupConfigsRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+}
+
+func (x *SetGroupConfigsRequest) GetConfigs() *v11.GroupConfigs {
+	if x != nil {
+		return x.Configs
+	}
+	return nil
+}
+
+// SetGroupConfigsResponse is empty.
+type SetGroupConfigsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetGroupConfigsResponse) Reset() {
+	*x = SetGroupConfigsResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetGroupConfigsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetGroupConfigsResponse) ProtoMessage() {}
+
+func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetGroupConfigsResponse.ProtoReflect.Descriptor instead.
+func (*SetGroupConfigsResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+}
+
+// GroupValue is one key of a group's settings.
+type GroupValue struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// key is as in the configuration, such as subscribe.keep or labels.tier.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// value is text for people.
+	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	// own means that the value is from the group's configuration.
+	Own bool `protobuf:"varint,3,opt,name=own,proto3" json:"own,omitempty"`
+	// document names the Group document that sets the key. With own, the group overrides it. Empty: none sets it.
+	Document      string `protobuf:"bytes,4,opt,name=document,proto3" json:"document,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupValue) Reset() {
+	*x = GroupValue{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupValue) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupValue) ProtoMessage() {}
+
+func (x *GroupValue) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupValue.ProtoReflect.Descriptor instead.
+func (*GroupValue) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+}
+
+func (x *GroupValue) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *GroupValue) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *GroupValue) GetOwn() bool {
+	if x != nil {
+		return x.Own
+	}
+	return false
+}
+
+func (x *GroupValue) GetDocument() string {
+	if x != nil {
+		return x.Document
+	}
+	return ""
+}
+
 // SetBudgetsRequest changes the budgets.
 type SetBudgetsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -10572,7 +11066,7 @@ type SetBudgetsRequest struct {
 
 func (x *SetBudgetsRequest) Reset() {
 	*x = SetBudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10584,7 +11078,7 @@ func (x *SetBudgetsRequest) String() string {
 func (*SetBudgetsRequest) ProtoMessage() {}
 
 func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10597,7 +11091,7 @@ func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
 func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
@@ -10634,7 +11128,7 @@ type SetBudgetsResponse struct {
 
 func (x *SetBudgetsResponse) Reset() {
 	*x = SetBudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10646,7 +11140,7 @@ func (x *SetBudgetsResponse) String() string {
 func (*SetBudgetsResponse) ProtoMessage() {}
 
 func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10659,7 +11153,7 @@ func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
 func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
@@ -10689,7 +11183,7 @@ type OverrideRateRequest struct {
 
 func (x *OverrideRateRequest) Reset() {
 	*x = OverrideRateRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10701,7 +11195,7 @@ func (x *OverrideRateRequest) String() string {
 func (*OverrideRateRequest) ProtoMessage() {}
 
 func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10714,7 +11208,7 @@ func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
 func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *OverrideRateRequest) GetGroup() string {
@@ -10744,7 +11238,7 @@ type OverrideRateResponse struct {
 
 func (x *OverrideRateResponse) Reset() {
 	*x = OverrideRateResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10756,7 +11250,7 @@ func (x *OverrideRateResponse) String() string {
 func (*OverrideRateResponse) ProtoMessage() {}
 
 func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10769,7 +11263,7 @@ func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
 func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *OverrideRateResponse) GetGroup() string {
@@ -10801,7 +11295,7 @@ type LinksRequest struct {
 
 func (x *LinksRequest) Reset() {
 	*x = LinksRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10813,7 +11307,7 @@ func (x *LinksRequest) String() string {
 func (*LinksRequest) ProtoMessage() {}
 
 func (x *LinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10826,7 +11320,7 @@ func (x *LinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
 func (*LinksRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *LinksRequest) GetGroup() string {
@@ -10865,7 +11359,7 @@ type LinksResponse struct {
 
 func (x *LinksResponse) Reset() {
 	*x = LinksResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10877,7 +11371,7 @@ func (x *LinksResponse) String() string {
 func (*LinksResponse) ProtoMessage() {}
 
 func (x *LinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10890,7 +11384,7 @@ func (x *LinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
 func (*LinksResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
@@ -10946,14 +11440,18 @@ type Link struct {
 	// saved_today is how many more bytes would have crossed the link since midnight without deltas.
 	SavedToday int64 `protobuf:"varint,14,opt,name=saved_today,json=savedToday,proto3" json:"saved_today,omitempty"`
 	// saved_month is the same since the first day of the month.
-	SavedMonth    int64 `protobuf:"varint,15,opt,name=saved_month,json=savedMonth,proto3" json:"saved_month,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SavedMonth int64 `protobuf:"varint,15,opt,name=saved_month,json=savedMonth,proto3" json:"saved_month,omitempty"`
+	// bytes_last_month have crossed the link in the month before this one. Absent: an agent is older.
+	BytesLastMonth *int64 `protobuf:"varint,16,opt,name=bytes_last_month,json=bytesLastMonth,proto3,oneof" json:"bytes_last_month,omitempty"`
+	// saved_last_month is like saved_month for that month.
+	SavedLastMonth int64 `protobuf:"varint,17,opt,name=saved_last_month,json=savedLastMonth,proto3" json:"saved_last_month,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10965,7 +11463,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10978,7 +11476,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *Link) GetGroup() string {
@@ -11086,6 +11584,20 @@ func (x *Link) GetSavedMonth() int64 {
 	return 0
 }
 
+func (x *Link) GetBytesLastMonth() int64 {
+	if x != nil && x.BytesLastMonth != nil {
+		return *x.BytesLastMonth
+	}
+	return 0
+}
+
+func (x *Link) GetSavedLastMonth() int64 {
+	if x != nil {
+		return x.SavedLastMonth
+	}
+	return 0
+}
+
 // LinkBudget is a limit now, and its next change.
 type LinkBudget struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -11109,7 +11621,7 @@ type LinkBudget struct {
 
 func (x *LinkBudget) Reset() {
 	*x = LinkBudget{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11121,7 +11633,7 @@ func (x *LinkBudget) String() string {
 func (*LinkBudget) ProtoMessage() {}
 
 func (x *LinkBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11134,7 +11646,7 @@ func (x *LinkBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
 func (*LinkBudget) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *LinkBudget) GetName() string {
@@ -11203,7 +11715,7 @@ type LinkBacklog struct {
 
 func (x *LinkBacklog) Reset() {
 	*x = LinkBacklog{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11215,7 +11727,7 @@ func (x *LinkBacklog) String() string {
 func (*LinkBacklog) ProtoMessage() {}
 
 func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11228,7 +11740,7 @@ func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
 func (*LinkBacklog) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *LinkBacklog) GetPriority() v12.Priority {
@@ -11274,7 +11786,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11286,7 +11798,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11299,7 +11811,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *LinkSample) GetStart() *timestamppb.Timestamp {
@@ -11342,7 +11854,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11354,7 +11866,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11420,7 +11932,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11432,7 +11944,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11554,7 +12066,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vunpublished\x18\x14 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\vunpublished\x12+\n" +
 	"\x11unpublished_total\x18\x15 \x01(\x04R\x10unpublishedTotal\x126\n" +
 	"\x06unread\x18\x16 \x03(\v2\x1e.fanout.tree.v1.UnreadRegistryR\x06unread\x12F\n" +
-	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\xfe\x05\n" +
+	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\xa1\x06\n" +
 	"\tTreeGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -11580,7 +12092,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\veta_seconds\x18\x17 \x01(\x01R\n" +
 	"etaSeconds\x12A\n" +
 	"\x0edetached_since\x18\x18 \x01(\v2\x1a.google.protobuf.TimestampR\rdetachedSince\x12\x18\n" +
-	"\aanswers\x18\x19 \x01(\bR\aanswers\x1a9\n" +
+	"\aanswers\x18\x19 \x01(\bR\aanswers\x12!\n" +
+	"\fdisplay_name\x18\x1e \x01(\tR\vdisplayName\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xef\t\n" +
@@ -11620,11 +12133,12 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05since\x18P \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12)\n" +
 	"\x10accepted_missing\x18n \x01(\x04R\x0facceptedMissing\x12)\n" +
 	"\x10accepted_changed\x18o \x01(\x04R\x0facceptedChanged\x12$\n" +
-	"\rregistry_urls\x18\x82\x01 \x03(\tR\fregistryUrls\"R\n" +
+	"\rregistry_urls\x18\x82\x01 \x03(\tR\fregistryUrls\"h\n" +
 	"\fWhereRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
-	"\breported\x18\x03 \x01(\bR\breported\"\xcc\x03\n" +
+	"\breported\x18\x03 \x01(\bR\breported\x12\x14\n" +
+	"\x05group\x18\x04 \x01(\tR\x05group\"\xcc\x03\n" +
 	"\rWhereResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x16\n" +
@@ -11764,7 +12278,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\"%\n" +
 	"\x0fDescribeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x94\t\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xc9\t\n" +
 	"\x10DescribeResponse\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12/\n" +
@@ -11793,7 +12307,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\fheadquarters\x18\x17 \x01(\bR\fheadquarters\x12/\n" +
 	"\x05shown\x18\x18 \x01(\v2\x19.fanout.catalog.v1.RecordR\x05shown\x12<\n" +
 	"\bsettings\x18\x19 \x01(\v2 .fanout.catalog.v1.GroupSettingsR\bsettings\x128\n" +
-	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\"\x8b\x01\n" +
+	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x123\n" +
+	"\x06values\x18( \x03(\v2\x1b.fanout.admin.v1.GroupValueR\x06values\"\x8b\x01\n" +
 	"\rImagesRequest\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -12306,7 +12821,35 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x13DeleteTokenResponse\"\x10\n" +
 	"\x0eBudgetsRequest\"F\n" +
 	"\x0fBudgetsResponse\x123\n" +
-	"\abudgets\x18\x01 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\"x\n" +
+	"\abudgets\x18\x01 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\"\xc8\x02\n" +
+	"\x14CheckSettingsRequest\x12<\n" +
+	"\abudgets\x18\x01 \x01(\v2\".fanout.admin.v1.SetBudgetsRequestR\abudgets\x12?\n" +
+	"\bpolicies\x18\x02 \x01(\v2#.fanout.admin.v1.SetPoliciesRequestR\bpolicies\x125\n" +
+	"\x05plans\x18\x03 \x03(\v2\x1f.fanout.admin.v1.SetPlanRequestR\x05plans\x129\n" +
+	"\x06access\x18\x04 \x01(\v2!.fanout.admin.v1.SetAccessRequestR\x06access\x12?\n" +
+	"\x06groups\x18\x05 \x01(\v2'.fanout.admin.v1.SetGroupConfigsRequestR\x06groups\"k\n" +
+	"\x15CheckSettingsResponse\x12\x1a\n" +
+	"\bwarnings\x18\x01 \x03(\tR\bwarnings\x126\n" +
+	"\aeffects\x18\x02 \x03(\v2\x1c.fanout.admin.v1.GroupEffectR\aeffects\"\xa8\x01\n" +
+	"\vGroupEffect\x12\x16\n" +
+	"\x06groups\x18\x01 \x03(\tR\x06groups\x12\x18\n" +
+	"\afetched\x18\x02 \x01(\x04R\afetched\x12#\n" +
+	"\rfetched_bytes\x18\x03 \x01(\x03R\ffetchedBytes\x12\x18\n" +
+	"\aremoved\x18\x04 \x01(\x04R\aremoved\x12\x12\n" +
+	"\x04left\x18\x05 \x01(\x04R\x04left\x12\x14\n" +
+	"\x05waits\x18\x06 \x01(\tR\x05waits\"\x15\n" +
+	"\x13GroupConfigsRequest\"Q\n" +
+	"\x14GroupConfigsResponse\x129\n" +
+	"\aconfigs\x18\x01 \x01(\v2\x1f.fanout.catalog.v1.GroupConfigsR\aconfigs\"S\n" +
+	"\x16SetGroupConfigsRequest\x129\n" +
+	"\aconfigs\x18\x01 \x01(\v2\x1f.fanout.catalog.v1.GroupConfigsR\aconfigs\"\x19\n" +
+	"\x17SetGroupConfigsResponse\"b\n" +
+	"\n" +
+	"GroupValue\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\x12\x10\n" +
+	"\x03own\x18\x03 \x01(\bR\x03own\x12\x1a\n" +
+	"\bdocument\x18\x04 \x01(\tR\bdocument\"x\n" +
 	"\x11SetBudgetsRequest\x123\n" +
 	"\abudgets\x18\x01 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\x12\x16\n" +
 	"\x06upsert\x18\x02 \x01(\bR\x06upsert\x12\x16\n" +
@@ -12327,7 +12870,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\rLinksResponse\x12/\n" +
 	"\x05as_of\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04asOf\x12+\n" +
 	"\x05links\x18\x02 \x03(\v2\x15.fanout.admin.v1.LinkR\x05links\x12/\n" +
-	"\x06absent\x18\x03 \x03(\v2\x17.fanout.admin.v1.AbsentR\x06absent\"\x8d\x04\n" +
+	"\x06absent\x18\x03 \x03(\v2\x17.fanout.admin.v1.AbsentR\x06absent\"\xfb\x04\n" +
 	"\x04Link\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x18\n" +
@@ -12348,7 +12891,10 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vsaved_today\x18\x0e \x01(\x03R\n" +
 	"savedToday\x12\x1f\n" +
 	"\vsaved_month\x18\x0f \x01(\x03R\n" +
-	"savedMonth\"\x92\x02\n" +
+	"savedMonth\x12-\n" +
+	"\x10bytes_last_month\x18\x10 \x01(\x03H\x00R\x0ebytesLastMonth\x88\x01\x01\x12(\n" +
+	"\x10saved_last_month\x18\x11 \x01(\x03R\x0esavedLastMonthB\x13\n" +
+	"\x11_bytes_last_month\"\x92\x02\n" +
 	"\n" +
 	"LinkBudget\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -12370,7 +12916,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"LinkSample\x120\n" +
 	"\x05start\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05start\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x16\n" +
-	"\x06budget\x18\x03 \x01(\x03R\x06budget2\xe6\"\n" +
+	"\x06budget\x18\x03 \x01(\x03R\x06budget2\x89%\n" +
 	"\fAdminService\x12N\n" +
 	"\aPublish\x12\x1f.fanout.admin.v1.PublishRequest\x1a .fanout.admin.v1.PublishResponse0\x01\x12E\n" +
 	"\x04Tree\x12\x1c.fanout.admin.v1.TreeRequest\x1a\x1d.fanout.admin.v1.TreeResponse0\x01\x12H\n" +
@@ -12379,7 +12925,10 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x03Why\x12\x1b.fanout.admin.v1.WhyRequest\x1a\x1c.fanout.admin.v1.WhyResponse\x12@\n" +
 	"\x03Top\x12\x1b.fanout.admin.v1.TopRequest\x1a\x1c.fanout.admin.v1.TopResponse\x12F\n" +
 	"\x05Links\x12\x1d.fanout.admin.v1.LinksRequest\x1a\x1e.fanout.admin.v1.LinksResponse\x12L\n" +
-	"\aBudgets\x12\x1f.fanout.admin.v1.BudgetsRequest\x1a .fanout.admin.v1.BudgetsResponse\x12U\n" +
+	"\aBudgets\x12\x1f.fanout.admin.v1.BudgetsRequest\x1a .fanout.admin.v1.BudgetsResponse\x12[\n" +
+	"\fGroupConfigs\x12$.fanout.admin.v1.GroupConfigsRequest\x1a%.fanout.admin.v1.GroupConfigsResponse\x12d\n" +
+	"\x0fSetGroupConfigs\x12'.fanout.admin.v1.SetGroupConfigsRequest\x1a(.fanout.admin.v1.SetGroupConfigsResponse\x12^\n" +
+	"\rCheckSettings\x12%.fanout.admin.v1.CheckSettingsRequest\x1a&.fanout.admin.v1.CheckSettingsResponse\x12U\n" +
 	"\n" +
 	"SetBudgets\x12\".fanout.admin.v1.SetBudgetsRequest\x1a#.fanout.admin.v1.SetBudgetsResponse\x12[\n" +
 	"\fOverrideRate\x12$.fanout.admin.v1.OverrideRateRequest\x1a%.fanout.admin.v1.OverrideRateResponse\x12O\n" +
@@ -12440,7 +12989,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 145)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 153)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*UnusedRequest)(nil),             // 0: fanout.admin.v1.UnusedRequest
 	(*UnusedResponse)(nil),            // 1: fanout.admin.v1.UnusedResponse
@@ -12572,325 +13121,349 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*DeleteTokenResponse)(nil),       // 127: fanout.admin.v1.DeleteTokenResponse
 	(*BudgetsRequest)(nil),            // 128: fanout.admin.v1.BudgetsRequest
 	(*BudgetsResponse)(nil),           // 129: fanout.admin.v1.BudgetsResponse
-	(*SetBudgetsRequest)(nil),         // 130: fanout.admin.v1.SetBudgetsRequest
-	(*SetBudgetsResponse)(nil),        // 131: fanout.admin.v1.SetBudgetsResponse
-	(*OverrideRateRequest)(nil),       // 132: fanout.admin.v1.OverrideRateRequest
-	(*OverrideRateResponse)(nil),      // 133: fanout.admin.v1.OverrideRateResponse
-	(*LinksRequest)(nil),              // 134: fanout.admin.v1.LinksRequest
-	(*LinksResponse)(nil),             // 135: fanout.admin.v1.LinksResponse
-	(*Link)(nil),                      // 136: fanout.admin.v1.Link
-	(*LinkBudget)(nil),                // 137: fanout.admin.v1.LinkBudget
-	(*LinkBacklog)(nil),               // 138: fanout.admin.v1.LinkBacklog
-	(*LinkSample)(nil),                // 139: fanout.admin.v1.LinkSample
-	nil,                               // 140: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                               // 141: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),         // 142: fanout.admin.v1.VersionChange.Now
-	nil,                               // 143: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*SetFreezeResponse_Shorter)(nil), // 144: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*v1.Trouble)(nil),                // 145: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),       // 146: google.protobuf.Duration
-	(*v11.Descriptor)(nil),            // 147: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 148: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                 // 149: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),             // 150: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),         // 151: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                // 152: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                   // 153: fanout.tree.v1.Disk
-	(*v1.Shadow)(nil),                 // 154: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),           // 155: fanout.tree.v1.RegistryName
-	(*v1.BlobProgress)(nil),           // 156: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 157: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 158: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 159: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 160: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 161: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 162: fanout.catalog.v1.KeepRule
-	(*v11.Partial)(nil),               // 163: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 164: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 165: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 166: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 167: fanout.catalog.v1.FreezeException
-	(*v11.JoinToken)(nil),             // 168: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 169: fanout.catalog.v1.Budget
-	(*v11.RateOverride)(nil),          // 170: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 171: fanout.transfer.v1.Priority
+	(*CheckSettingsRequest)(nil),      // 130: fanout.admin.v1.CheckSettingsRequest
+	(*CheckSettingsResponse)(nil),     // 131: fanout.admin.v1.CheckSettingsResponse
+	(*GroupEffect)(nil),               // 132: fanout.admin.v1.GroupEffect
+	(*GroupConfigsRequest)(nil),       // 133: fanout.admin.v1.GroupConfigsRequest
+	(*GroupConfigsResponse)(nil),      // 134: fanout.admin.v1.GroupConfigsResponse
+	(*SetGroupConfigsRequest)(nil),    // 135: fanout.admin.v1.SetGroupConfigsRequest
+	(*SetGroupConfigsResponse)(nil),   // 136: fanout.admin.v1.SetGroupConfigsResponse
+	(*GroupValue)(nil),                // 137: fanout.admin.v1.GroupValue
+	(*SetBudgetsRequest)(nil),         // 138: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),        // 139: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),       // 140: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),      // 141: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),              // 142: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),             // 143: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                      // 144: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                // 145: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),               // 146: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                // 147: fanout.admin.v1.LinkSample
+	nil,                               // 148: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                               // 149: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),         // 150: fanout.admin.v1.VersionChange.Now
+	nil,                               // 151: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*SetFreezeResponse_Shorter)(nil), // 152: fanout.admin.v1.SetFreezeResponse.Shorter
+	(*v1.Trouble)(nil),                // 153: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),       // 154: google.protobuf.Duration
+	(*v11.Descriptor)(nil),            // 155: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 156: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                 // 157: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),             // 158: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),         // 159: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                // 160: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                   // 161: fanout.tree.v1.Disk
+	(*v1.Shadow)(nil),                 // 162: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),           // 163: fanout.tree.v1.RegistryName
+	(*v1.BlobProgress)(nil),           // 164: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 165: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 166: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 167: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 168: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 169: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 170: fanout.catalog.v1.KeepRule
+	(*v11.Partial)(nil),               // 171: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 172: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 173: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 174: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 175: fanout.catalog.v1.FreezeException
+	(*v11.JoinToken)(nil),             // 176: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 177: fanout.catalog.v1.Budget
+	(*v11.GroupConfigs)(nil),          // 178: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 179: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 180: fanout.transfer.v1.Priority
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	145, // 1: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	146, // 2: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	153, // 1: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	154, // 2: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	6,   // 3: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
 	14,  // 4: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	147, // 5: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	147, // 6: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	148, // 7: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	148, // 8: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	155, // 5: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	155, // 6: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	156, // 7: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	156, // 8: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	10,  // 9: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	149, // 10: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	150, // 11: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	151, // 12: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	148, // 13: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	157, // 10: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	158, // 11: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	159, // 12: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	156, // 13: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	11,  // 14: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	148, // 15: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	140, // 16: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	152, // 17: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	148, // 18: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
-	148, // 19: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	153, // 20: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	153, // 21: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	148, // 22: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	148, // 23: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	145, // 24: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	148, // 25: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	154, // 26: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	155, // 27: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	148, // 28: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	148, // 29: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	156, // 15: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	148, // 16: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	160, // 17: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	156, // 18: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	156, // 19: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	161, // 20: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	161, // 21: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	156, // 22: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	156, // 23: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	153, // 24: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	156, // 25: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	162, // 26: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	163, // 27: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	156, // 28: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	156, // 29: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	14,  // 30: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	149, // 31: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	150, // 32: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	151, // 33: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	148, // 34: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	148, // 35: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	145, // 36: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	148, // 37: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	157, // 31: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	158, // 32: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	159, // 33: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	156, // 34: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	156, // 35: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	153, // 36: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	156, // 37: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
 	17,  // 38: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
 	14,  // 39: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	145, // 40: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	148, // 41: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	153, // 40: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	156, // 41: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
 	20,  // 42: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	150, // 43: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	148, // 44: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	148, // 45: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	145, // 46: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	156, // 47: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	148, // 48: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	148, // 49: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	158, // 43: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	156, // 44: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	156, // 45: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	153, // 46: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	164, // 47: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	156, // 48: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	156, // 49: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
 	21,  // 50: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	148, // 51: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	148, // 52: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	156, // 51: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	156, // 52: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
 	24,  // 53: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	25,  // 54: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	148, // 55: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	148, // 56: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	156, // 55: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	156, // 56: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
 	10,  // 57: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	157, // 58: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	165, // 58: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
 	10,  // 59: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
 	16,  // 60: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	158, // 61: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	166, // 61: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
 	14,  // 62: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
 	47,  // 63: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	159, // 64: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	160, // 65: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	167, // 64: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	168, // 65: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
 	31,  // 66: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
 	34,  // 67: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
 	24,  // 68: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	158, // 69: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	161, // 70: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	162, // 71: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	148, // 72: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	148, // 73: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	148, // 74: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	148, // 75: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	34,  // 76: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	148, // 77: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	148, // 78: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	148, // 79: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	148, // 80: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	148, // 81: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	40,  // 82: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	89,  // 83: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	47,  // 84: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	48,  // 85: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	48,  // 86: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	148, // 87: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	48,  // 88: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	148, // 89: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	54,  // 90: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	53,  // 91: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	148, // 92: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	34,  // 93: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	34,  // 94: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	161, // 95: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	157, // 96: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	157, // 97: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	163, // 98: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	157, // 99: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	77,  // 100: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	78,  // 101: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	79,  // 102: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	80,  // 103: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	83,  // 104: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	141, // 105: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	164, // 106: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	159, // 107: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	90,  // 108: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	88,  // 109: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	89,  // 110: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	86,  // 111: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	148, // 112: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	87,  // 113: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	142, // 114: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	148, // 115: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	83,  // 116: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	94,  // 117: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	83,  // 118: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	159, // 119: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	148, // 120: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	98,  // 121: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	143, // 122: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	14,  // 123: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	159, // 124: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	160, // 125: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	160, // 126: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	160, // 127: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	165, // 128: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	165, // 129: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	166, // 130: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	166, // 131: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	166, // 132: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	148, // 133: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	148, // 134: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	148, // 135: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	167, // 136: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	152, // 137: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	144, // 138: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	146, // 139: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	146, // 140: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	168, // 141: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	168, // 142: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	169, // 143: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	169, // 144: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	169, // 145: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	170, // 146: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	170, // 147: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	148, // 148: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	136, // 149: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	25,  // 150: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	137, // 151: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	137, // 152: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	138, // 153: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	139, // 154: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	148, // 155: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	170, // 156: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	171, // 157: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	148, // 158: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	148, // 159: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	87,  // 160: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	148, // 161: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	5,   // 162: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	8,   // 163: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	12,  // 164: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	15,  // 165: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	18,  // 166: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	22,  // 167: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	134, // 168: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	128, // 169: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	130, // 170: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	132, // 171: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	26,  // 172: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	28,  // 173: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	30,  // 174: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	32,  // 175: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	35,  // 176: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	39,  // 177: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	41,  // 178: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	43,  // 179: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	45,  // 180: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	49,  // 181: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	51,  // 182: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	55,  // 183: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	57,  // 184: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	59,  // 185: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	61,  // 186: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	65,  // 187: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	63,  // 188: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	67,  // 189: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	69,  // 190: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	71,  // 191: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	37,  // 192: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	84,  // 193: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	96,  // 194: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	99,  // 195: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	101, // 196: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	103, // 197: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	105, // 198: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	107, // 199: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	109, // 200: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	112, // 201: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	114, // 202: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	118, // 203: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	120, // 204: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	122, // 205: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	124, // 206: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	126, // 207: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	116, // 208: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	73,  // 209: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	75,  // 210: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	81,  // 211: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	93,  // 212: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	91,  // 213: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	2,   // 214: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	0,   // 215: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	7,   // 216: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	9,   // 217: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	13,  // 218: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	16,  // 219: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	19,  // 220: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	23,  // 221: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	135, // 222: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	129, // 223: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	131, // 224: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	133, // 225: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	27,  // 226: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	29,  // 227: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	31,  // 228: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	33,  // 229: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	36,  // 230: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	40,  // 231: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	42,  // 232: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	44,  // 233: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	46,  // 234: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	50,  // 235: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	52,  // 236: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	56,  // 237: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	58,  // 238: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	60,  // 239: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	62,  // 240: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	66,  // 241: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	64,  // 242: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	68,  // 243: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	70,  // 244: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	72,  // 245: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	38,  // 246: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	85,  // 247: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	97,  // 248: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	100, // 249: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	102, // 250: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	104, // 251: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	106, // 252: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	108, // 253: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	110, // 254: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	113, // 255: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	115, // 256: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	119, // 257: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	121, // 258: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	123, // 259: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	125, // 260: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	127, // 261: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	117, // 262: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	74,  // 263: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	76,  // 264: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	82,  // 265: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	95,  // 266: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	92,  // 267: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	3,   // 268: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	1,   // 269: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	216, // [216:270] is the sub-list for method output_type
-	162, // [162:216] is the sub-list for method input_type
-	162, // [162:162] is the sub-list for extension type_name
-	162, // [162:162] is the sub-list for extension extendee
-	0,   // [0:162] is the sub-list for field type_name
+	166, // 69: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	169, // 70: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	170, // 71: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	137, // 72: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	156, // 73: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	156, // 74: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	156, // 75: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	156, // 76: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	34,  // 77: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	156, // 78: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	156, // 79: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	156, // 80: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	156, // 81: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	156, // 82: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	40,  // 83: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	89,  // 84: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	47,  // 85: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	48,  // 86: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	48,  // 87: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	156, // 88: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	48,  // 89: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	156, // 90: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	54,  // 91: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	53,  // 92: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	156, // 93: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	34,  // 94: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	34,  // 95: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	169, // 96: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	165, // 97: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	165, // 98: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	171, // 99: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	165, // 100: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	77,  // 101: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	78,  // 102: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	79,  // 103: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	80,  // 104: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	83,  // 105: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	149, // 106: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	172, // 107: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	167, // 108: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	90,  // 109: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	88,  // 110: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	89,  // 111: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	86,  // 112: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	156, // 113: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	87,  // 114: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	150, // 115: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	156, // 116: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	83,  // 117: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	94,  // 118: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	83,  // 119: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	167, // 120: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	156, // 121: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	98,  // 122: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	151, // 123: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	14,  // 124: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	167, // 125: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	168, // 126: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	168, // 127: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	168, // 128: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	173, // 129: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	173, // 130: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	174, // 131: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	174, // 132: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	174, // 133: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	156, // 134: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	156, // 135: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	156, // 136: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	175, // 137: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	160, // 138: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	152, // 139: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	154, // 140: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	154, // 141: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	176, // 142: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	176, // 143: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	177, // 144: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	138, // 145: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	103, // 146: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	107, // 147: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	112, // 148: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	135, // 149: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	132, // 150: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	178, // 151: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	178, // 152: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	177, // 153: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	177, // 154: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	179, // 155: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	179, // 156: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	156, // 157: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	144, // 158: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	25,  // 159: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	145, // 160: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	145, // 161: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	146, // 162: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	147, // 163: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	156, // 164: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	179, // 165: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	180, // 166: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	156, // 167: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	156, // 168: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	87,  // 169: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	156, // 170: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	5,   // 171: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	8,   // 172: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	12,  // 173: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	15,  // 174: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	18,  // 175: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	22,  // 176: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	142, // 177: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	128, // 178: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	133, // 179: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	135, // 180: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	130, // 181: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	138, // 182: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	140, // 183: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	26,  // 184: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	28,  // 185: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	30,  // 186: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	32,  // 187: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	35,  // 188: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	39,  // 189: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	41,  // 190: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	43,  // 191: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	45,  // 192: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	49,  // 193: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	51,  // 194: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	55,  // 195: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	57,  // 196: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	59,  // 197: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	61,  // 198: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	65,  // 199: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	63,  // 200: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	67,  // 201: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	69,  // 202: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	71,  // 203: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	37,  // 204: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	84,  // 205: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	96,  // 206: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	99,  // 207: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	101, // 208: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	103, // 209: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	105, // 210: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	107, // 211: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	109, // 212: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	112, // 213: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	114, // 214: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	118, // 215: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	120, // 216: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	122, // 217: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	124, // 218: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	126, // 219: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	116, // 220: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	73,  // 221: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	75,  // 222: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	81,  // 223: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	93,  // 224: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	91,  // 225: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	2,   // 226: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	0,   // 227: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	7,   // 228: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	9,   // 229: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	13,  // 230: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	16,  // 231: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	19,  // 232: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	23,  // 233: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	143, // 234: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	129, // 235: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	134, // 236: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	136, // 237: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	131, // 238: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	139, // 239: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	141, // 240: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	27,  // 241: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	29,  // 242: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	31,  // 243: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	33,  // 244: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	36,  // 245: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	40,  // 246: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	42,  // 247: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	44,  // 248: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	46,  // 249: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	50,  // 250: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	52,  // 251: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	56,  // 252: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	58,  // 253: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	60,  // 254: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	62,  // 255: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	66,  // 256: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	64,  // 257: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	68,  // 258: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	70,  // 259: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	72,  // 260: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	38,  // 261: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	85,  // 262: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	97,  // 263: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	100, // 264: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	102, // 265: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	104, // 266: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	106, // 267: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	108, // 268: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	110, // 269: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	113, // 270: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	115, // 271: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	119, // 272: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	121, // 273: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	123, // 274: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	125, // 275: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	127, // 276: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	117, // 277: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	74,  // 278: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	76,  // 279: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	82,  // 280: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	95,  // 281: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	92,  // 282: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	3,   // 283: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	1,   // 284: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	228, // [228:285] is the sub-list for method output_type
+	171, // [171:228] is the sub-list for method input_type
+	171, // [171:171] is the sub-list for extension type_name
+	171, // [171:171] is the sub-list for extension extendee
+	0,   // [0:171] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -12904,13 +13477,14 @@ func file_fanout_admin_v1_admin_proto_init() {
 		(*VerifyResponse_Difference)(nil),
 		(*VerifyResponse_Done)(nil),
 	}
+	file_fanout_admin_v1_admin_proto_msgTypes[144].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   145,
+			NumMessages:   153,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

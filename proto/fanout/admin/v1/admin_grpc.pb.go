@@ -29,6 +29,9 @@ const (
 	AdminService_Top_FullMethodName               = "/fanout.admin.v1.AdminService/Top"
 	AdminService_Links_FullMethodName             = "/fanout.admin.v1.AdminService/Links"
 	AdminService_Budgets_FullMethodName           = "/fanout.admin.v1.AdminService/Budgets"
+	AdminService_GroupConfigs_FullMethodName      = "/fanout.admin.v1.AdminService/GroupConfigs"
+	AdminService_SetGroupConfigs_FullMethodName   = "/fanout.admin.v1.AdminService/SetGroupConfigs"
+	AdminService_CheckSettings_FullMethodName     = "/fanout.admin.v1.AdminService/CheckSettings"
 	AdminService_SetBudgets_FullMethodName        = "/fanout.admin.v1.AdminService/SetBudgets"
 	AdminService_OverrideRate_FullMethodName      = "/fanout.admin.v1.AdminService/OverrideRate"
 	AdminService_Describe_FullMethodName          = "/fanout.admin.v1.AdminService/Describe"
@@ -113,6 +116,12 @@ type AdminServiceClient interface {
 	Links(ctx context.Context, in *LinksRequest, opts ...grpc.CallOption) (*LinksResponse, error)
 	// Budgets returns the budgets of links.
 	Budgets(ctx context.Context, in *BudgetsRequest, opts ...grpc.CallOption) (*BudgetsResponse, error)
+	// GroupConfigs returns the settings that headquarters gives to groups.
+	GroupConfigs(ctx context.Context, in *GroupConfigsRequest, opts ...grpc.CallOption) (*GroupConfigsResponse, error)
+	// SetGroupConfigs replaces them, at headquarters.
+	SetGroupConfigs(ctx context.Context, in *SetGroupConfigsRequest, opts ...grpc.CallOption) (*SetGroupConfigsResponse, error)
+	// CheckSettings returns the error with which headquarters would refuse one of some changes. It changes nothing.
+	CheckSettings(ctx context.Context, in *CheckSettingsRequest, opts ...grpc.CallOption) (*CheckSettingsResponse, error)
 	// SetBudgets changes the budgets of links, at headquarters.
 	SetBudgets(ctx context.Context, in *SetBudgetsRequest, opts ...grpc.CallOption) (*SetBudgetsResponse, error)
 	// OverrideRate replaces the budget of one group's link for some time. It needs no contact with headquarters.
@@ -364,6 +373,36 @@ func (c *adminServiceClient) Budgets(ctx context.Context, in *BudgetsRequest, op
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(BudgetsResponse)
 	err := c.cc.Invoke(ctx, AdminService_Budgets_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) GroupConfigs(ctx context.Context, in *GroupConfigsRequest, opts ...grpc.CallOption) (*GroupConfigsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GroupConfigsResponse)
+	err := c.cc.Invoke(ctx, AdminService_GroupConfigs_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) SetGroupConfigs(ctx context.Context, in *SetGroupConfigsRequest, opts ...grpc.CallOption) (*SetGroupConfigsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetGroupConfigsResponse)
+	err := c.cc.Invoke(ctx, AdminService_SetGroupConfigs_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) CheckSettings(ctx context.Context, in *CheckSettingsRequest, opts ...grpc.CallOption) (*CheckSettingsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CheckSettingsResponse)
+	err := c.cc.Invoke(ctx, AdminService_CheckSettings_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -932,6 +971,12 @@ type AdminServiceServer interface {
 	Links(context.Context, *LinksRequest) (*LinksResponse, error)
 	// Budgets returns the budgets of links.
 	Budgets(context.Context, *BudgetsRequest) (*BudgetsResponse, error)
+	// GroupConfigs returns the settings that headquarters gives to groups.
+	GroupConfigs(context.Context, *GroupConfigsRequest) (*GroupConfigsResponse, error)
+	// SetGroupConfigs replaces them, at headquarters.
+	SetGroupConfigs(context.Context, *SetGroupConfigsRequest) (*SetGroupConfigsResponse, error)
+	// CheckSettings returns the error with which headquarters would refuse one of some changes. It changes nothing.
+	CheckSettings(context.Context, *CheckSettingsRequest) (*CheckSettingsResponse, error)
 	// SetBudgets changes the budgets of links, at headquarters.
 	SetBudgets(context.Context, *SetBudgetsRequest) (*SetBudgetsResponse, error)
 	// OverrideRate replaces the budget of one group's link for some time. It needs no contact with headquarters.
@@ -1096,6 +1141,15 @@ func (UnimplementedAdminServiceServer) Links(context.Context, *LinksRequest) (*L
 }
 func (UnimplementedAdminServiceServer) Budgets(context.Context, *BudgetsRequest) (*BudgetsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Budgets not implemented")
+}
+func (UnimplementedAdminServiceServer) GroupConfigs(context.Context, *GroupConfigsRequest) (*GroupConfigsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GroupConfigs not implemented")
+}
+func (UnimplementedAdminServiceServer) SetGroupConfigs(context.Context, *SetGroupConfigsRequest) (*SetGroupConfigsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetGroupConfigs not implemented")
+}
+func (UnimplementedAdminServiceServer) CheckSettings(context.Context, *CheckSettingsRequest) (*CheckSettingsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CheckSettings not implemented")
 }
 func (UnimplementedAdminServiceServer) SetBudgets(context.Context, *SetBudgetsRequest) (*SetBudgetsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetBudgets not implemented")
@@ -1368,6 +1422,60 @@ func _AdminService_Budgets_Handler(srv interface{}, ctx context.Context, dec fun
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).Budgets(ctx, req.(*BudgetsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_GroupConfigs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GroupConfigsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).GroupConfigs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_GroupConfigs_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).GroupConfigs(ctx, req.(*GroupConfigsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_SetGroupConfigs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetGroupConfigsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).SetGroupConfigs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_SetGroupConfigs_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).SetGroupConfigs(ctx, req.(*SetGroupConfigsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_CheckSettings_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckSettingsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).CheckSettings(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_CheckSettings_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).CheckSettings(ctx, req.(*CheckSettingsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2162,6 +2270,18 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Budgets",
 			Handler:    _AdminService_Budgets_Handler,
+		},
+		{
+			MethodName: "GroupConfigs",
+			Handler:    _AdminService_GroupConfigs_Handler,
+		},
+		{
+			MethodName: "SetGroupConfigs",
+			Handler:    _AdminService_SetGroupConfigs_Handler,
+		},
+		{
+			MethodName: "CheckSettings",
+			Handler:    _AdminService_CheckSettings_Handler,
 		},
 		{
 			MethodName: "SetBudgets",

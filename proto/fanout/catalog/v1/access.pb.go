@@ -56,7 +56,10 @@ type Access struct {
 	People []*Person `protobuf:"bytes,40,rep,name=people,proto3" json:"people,omitempty"`
 	// budgets limit the rates of links. The first one that selects a group applies. SetBudgets changes them. They are
 	// not signed, and members that don't know this field keep it.
-	Budgets       []*Budget `protobuf:"bytes,50,rep,name=budgets,proto3" json:"budgets,omitempty"`
+	Budgets []*Budget `protobuf:"bytes,50,rep,name=budgets,proto3" json:"budgets,omitempty"`
+	// group_configs is an encoded GroupConfigs, so that all versions pass on the bytes that were signed.
+	// SetGroupConfigs changes it.
+	GroupConfigs  []byte `protobuf:"bytes,60,opt,name=group_configs,json=groupConfigs,proto3" json:"group_configs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -178,6 +181,13 @@ func (x *Access) GetPeople() []*Person {
 func (x *Access) GetBudgets() []*Budget {
 	if x != nil {
 		return x.Budgets
+	}
+	return nil
+}
+
+func (x *Access) GetGroupConfigs() []byte {
+	if x != nil {
+		return x.GroupConfigs
 	}
 	return nil
 }
@@ -974,7 +984,7 @@ var File_fanout_catalog_v1_access_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x1efanout/catalog/v1/access.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xed\x04\n" +
+	"\x1efanout/catalog/v1/access.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x92\x05\n" +
 	"\x06Access\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12<\n" +
 	"\bbindings\x18\x02 \x03(\v2 .fanout.catalog.v1.AccessBindingR\bbindings\x120\n" +
@@ -990,7 +1000,8 @@ const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\vrevocations\x18\x1e \x03(\v2\x1d.fanout.catalog.v1.RevocationR\vrevocations\x12:\n" +
 	"\tauthority\x18\x1f \x01(\v2\x1c.fanout.catalog.v1.AuthorityR\tauthority\x121\n" +
 	"\x06people\x18( \x03(\v2\x19.fanout.catalog.v1.PersonR\x06people\x123\n" +
-	"\abudgets\x182 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\"\x1e\n" +
+	"\abudgets\x182 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\x12#\n" +
+	"\rgroup_configs\x18< \x01(\fR\fgroupConfigs\"\x1e\n" +
 	"\x06Person\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"X\n" +
 	"\n" +

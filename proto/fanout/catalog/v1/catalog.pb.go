@@ -142,7 +142,7 @@ func (x Cover_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Cover_Kind.Descriptor instead.
 func (Cover_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66, 0}
 }
 
 // Kind says what happened.
@@ -267,7 +267,7 @@ func (x RolloutStep_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RolloutStep_Kind.Descriptor instead.
 func (RolloutStep_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77, 0}
 }
 
 // Descriptor identifies content, as defined in the OCI image specification, "OCI Content Descriptors".
@@ -1403,7 +1403,10 @@ type GroupSettings struct {
 	// siblings allows the exchange of blobs with sibling groups.
 	Siblings bool `protobuf:"varint,5,opt,name=siblings,proto3" json:"siblings,omitempty"`
 	// hold_time is how long content is held for an undo or a rollback. Absent: seven days.
-	HoldTime      *durationpb.Duration `protobuf:"bytes,6,opt,name=hold_time,json=holdTime,proto3" json:"hold_time,omitempty"`
+	HoldTime *durationpb.Duration `protobuf:"bytes,6,opt,name=hold_time,json=holdTime,proto3" json:"hold_time,omitempty"`
+	// own are the values that the configuration of the group's root sets. Absent: headquarters has changed none of the
+	// fields above. Feature level 8.
+	Own           *GroupValues `protobuf:"bytes,7,opt,name=own,proto3" json:"own,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1480,6 +1483,333 @@ func (x *GroupSettings) GetHoldTime() *durationpb.Duration {
 	return nil
 }
 
+func (x *GroupSettings) GetOwn() *GroupValues {
+	if x != nil {
+		return x.Own
+	}
+	return nil
+}
+
+// GroupConfigs are the settings that headquarters gives to groups.
+type GroupConfigs struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// configs are in their order of precedence.
+	Configs []*GroupConfig `protobuf:"bytes,1,rep,name=configs,proto3" json:"configs,omitempty"`
+	// allow_removals means that a person has approved the tags that these settings remove.
+	AllowRemovals bool `protobuf:"varint,2,opt,name=allow_removals,json=allowRemovals,proto3" json:"allow_removals,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupConfigs) Reset() {
+	*x = GroupConfigs{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupConfigs) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupConfigs) ProtoMessage() {}
+
+func (x *GroupConfigs) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupConfigs.ProtoReflect.Descriptor instead.
+func (*GroupConfigs) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *GroupConfigs) GetConfigs() []*GroupConfig {
+	if x != nil {
+		return x.Configs
+	}
+	return nil
+}
+
+func (x *GroupConfigs) GetAllowRemovals() bool {
+	if x != nil {
+		return x.AllowRemovals
+	}
+	return false
+}
+
+// GroupConfig is a document of the kind Group.
+type GroupConfig struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// name identifies the document.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// groups are paths and patterns. A group must match one of them.
+	Groups []string `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
+	// values are what it sets.
+	Values *GroupValues `protobuf:"bytes,3,opt,name=values,proto3" json:"values,omitempty"`
+	// display_name is how people call the group. It needs a single path in groups.
+	DisplayName   string `protobuf:"bytes,4,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupConfig) Reset() {
+	*x = GroupConfig{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupConfig) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupConfig) ProtoMessage() {}
+
+func (x *GroupConfig) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupConfig.ProtoReflect.Descriptor instead.
+func (*GroupConfig) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *GroupConfig) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *GroupConfig) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *GroupConfig) GetValues() *GroupValues {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+func (x *GroupConfig) GetDisplayName() string {
+	if x != nil {
+		return x.DisplayName
+	}
+	return ""
+}
+
+// GroupValues are those keys of a group's settings that a document or a configuration file sets. Others are absent.
+type GroupValues struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// labels are keys of their own.
+	Labels map[string]string `protobuf:"bytes,1,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// repositories is as in Subscription.
+	Repositories *Patterns `protobuf:"bytes,2,opt,name=repositories,proto3" json:"repositories,omitempty"`
+	// exclude is as in Subscription.
+	Exclude *Patterns `protobuf:"bytes,3,opt,name=exclude,proto3" json:"exclude,omitempty"`
+	// keep is as in Subscription.
+	Keep *uint32 `protobuf:"varint,4,opt,name=keep,proto3,oneof" json:"keep,omitempty"`
+	// tags is as in Subscription. An empty filter selects all tags.
+	Tags *TagFilter `protobuf:"bytes,5,opt,name=tags,proto3" json:"tags,omitempty"`
+	// drift_changed is as in DriftSettings.
+	DriftChanged string `protobuf:"bytes,6,opt,name=drift_changed,json=driftChanged,proto3" json:"drift_changed,omitempty"`
+	// drift_deleted is as in DriftSettings.
+	DriftDeleted  string `protobuf:"bytes,7,opt,name=drift_deleted,json=driftDeleted,proto3" json:"drift_deleted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupValues) Reset() {
+	*x = GroupValues{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupValues) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupValues) ProtoMessage() {}
+
+func (x *GroupValues) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupValues.ProtoReflect.Descriptor instead.
+func (*GroupValues) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *GroupValues) GetLabels() map[string]string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *GroupValues) GetRepositories() *Patterns {
+	if x != nil {
+		return x.Repositories
+	}
+	return nil
+}
+
+func (x *GroupValues) GetExclude() *Patterns {
+	if x != nil {
+		return x.Exclude
+	}
+	return nil
+}
+
+func (x *GroupValues) GetKeep() uint32 {
+	if x != nil && x.Keep != nil {
+		return *x.Keep
+	}
+	return 0
+}
+
+func (x *GroupValues) GetTags() *TagFilter {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *GroupValues) GetDriftChanged() string {
+	if x != nil {
+		return x.DriftChanged
+	}
+	return ""
+}
+
+func (x *GroupValues) GetDriftDeleted() string {
+	if x != nil {
+		return x.DriftDeleted
+	}
+	return ""
+}
+
+// Patterns is a list of doublestar patterns that may be absent.
+type Patterns struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// patterns may be empty.
+	Patterns      []string `protobuf:"bytes,1,rep,name=patterns,proto3" json:"patterns,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Patterns) Reset() {
+	*x = Patterns{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Patterns) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Patterns) ProtoMessage() {}
+
+func (x *Patterns) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Patterns.ProtoReflect.Descriptor instead.
+func (*Patterns) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *Patterns) GetPatterns() []string {
+	if x != nil {
+		return x.Patterns
+	}
+	return nil
+}
+
+// SetGroupConfigs replaces the settings that headquarters gives to groups.
+type SetGroupConfigs struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// configs is as group_configs in Access.
+	Configs       []byte `protobuf:"bytes,1,opt,name=configs,proto3" json:"configs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetGroupConfigs) Reset() {
+	*x = SetGroupConfigs{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetGroupConfigs) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetGroupConfigs) ProtoMessage() {}
+
+func (x *SetGroupConfigs) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetGroupConfigs.ProtoReflect.Descriptor instead.
+func (*SetGroupConfigs) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *SetGroupConfigs) GetConfigs() []byte {
+	if x != nil {
+		return x.Configs
+	}
+	return nil
+}
+
 // PublishSettings define what headquarters publishes.
 type PublishSettings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1504,7 +1834,7 @@ type PublishSettings struct {
 
 func (x *PublishSettings) Reset() {
 	*x = PublishSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1516,7 +1846,7 @@ func (x *PublishSettings) String() string {
 func (*PublishSettings) ProtoMessage() {}
 
 func (x *PublishSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[15]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1529,7 +1859,7 @@ func (x *PublishSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishSettings.ProtoReflect.Descriptor instead.
 func (*PublishSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{15}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PublishSettings) GetRepositories() []string {
@@ -1594,7 +1924,7 @@ type DriftSettings struct {
 
 func (x *DriftSettings) Reset() {
 	*x = DriftSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1606,7 +1936,7 @@ func (x *DriftSettings) String() string {
 func (*DriftSettings) ProtoMessage() {}
 
 func (x *DriftSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[16]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1619,7 +1949,7 @@ func (x *DriftSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriftSettings.ProtoReflect.Descriptor instead.
 func (*DriftSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{16}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DriftSettings) GetChanged() string {
@@ -1652,14 +1982,16 @@ type Group struct {
 	Keep uint32 `protobuf:"varint,5,opt,name=keep,proto3" json:"keep,omitempty"`
 	// keep_rule is absent if the group shows everything, or if its keep counts tags. An older agent keeps it as
 	// unknown data, and writes the same bytes.
-	KeepRule      *KeepRule `protobuf:"bytes,6,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
+	KeepRule *KeepRule `protobuf:"bytes,6,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
+	// own are the values that the group's configuration sets. Absent: the group is too old to obey GroupConfigs.
+	Own           *GroupValues `protobuf:"bytes,7,opt,name=own,proto3" json:"own,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1671,7 +2003,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1684,7 +2016,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{17}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Group) GetPath() string {
@@ -1729,6 +2061,13 @@ func (x *Group) GetKeepRule() *KeepRule {
 	return nil
 }
 
+func (x *Group) GetOwn() *GroupValues {
+	if x != nil {
+		return x.Own
+	}
+	return nil
+}
+
 // GroupSite is a site of a group.
 type GroupSite struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1744,7 +2083,7 @@ type GroupSite struct {
 
 func (x *GroupSite) Reset() {
 	*x = GroupSite{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1756,7 +2095,7 @@ func (x *GroupSite) String() string {
 func (*GroupSite) ProtoMessage() {}
 
 func (x *GroupSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1769,7 +2108,7 @@ func (x *GroupSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSite.ProtoReflect.Descriptor instead.
 func (*GroupSite) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{18}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GroupSite) GetSite() string {
@@ -1820,7 +2159,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1832,7 +2171,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1845,7 +2184,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{19}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Command) GetTime() *timestamppb.Timestamp {
@@ -1934,6 +2273,7 @@ type Change struct {
 	//	*Change_Shed
 	//	*Change_SetBudgets
 	//	*Change_SetRateOverride
+	//	*Change_SetGroupConfigs
 	Kind          isChange_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1941,7 +2281,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1953,7 +2293,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1966,7 +2306,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{20}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Change) GetKind() isChange_Kind {
@@ -2309,6 +2649,15 @@ func (x *Change) GetSetRateOverride() *SetRateOverride {
 	return nil
 }
 
+func (x *Change) GetSetGroupConfigs() *SetGroupConfigs {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_SetGroupConfigs); ok {
+			return x.SetGroupConfigs
+		}
+	}
+	return nil
+}
+
 type isChange_Kind interface {
 	isChange_Kind()
 }
@@ -2499,6 +2848,11 @@ type Change_SetRateOverride struct {
 	SetRateOverride *SetRateOverride `protobuf:"bytes,101,opt,name=set_rate_override,json=setRateOverride,proto3,oneof"`
 }
 
+type Change_SetGroupConfigs struct {
+	// set_group_configs replaces the settings of groups, at headquarters. Feature level 8.
+	SetGroupConfigs *SetGroupConfigs `protobuf:"bytes,110,opt,name=set_group_configs,json=setGroupConfigs,proto3,oneof"`
+}
+
 func (*Change_Found) isChange_Kind() {}
 
 func (*Change_Publish) isChange_Kind() {}
@@ -2573,6 +2927,8 @@ func (*Change_SetBudgets) isChange_Kind() {}
 
 func (*Change_SetRateOverride) isChange_Kind() {}
 
+func (*Change_SetGroupConfigs) isChange_Kind() {}
+
 // ReplaceRecords replaces records that this group can't verify by those that its parent has now. Not at
 // headquarters. It requires feature level 2.
 type ReplaceRecords struct {
@@ -2585,7 +2941,7 @@ type ReplaceRecords struct {
 
 func (x *ReplaceRecords) Reset() {
 	*x = ReplaceRecords{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2597,7 +2953,7 @@ func (x *ReplaceRecords) String() string {
 func (*ReplaceRecords) ProtoMessage() {}
 
 func (x *ReplaceRecords) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2610,7 +2966,7 @@ func (x *ReplaceRecords) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceRecords.ProtoReflect.Descriptor instead.
 func (*ReplaceRecords) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{21}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReplaceRecords) GetRecords() []*ReplaceRecord {
@@ -2633,7 +2989,7 @@ type ReplaceRecord struct {
 
 func (x *ReplaceRecord) Reset() {
 	*x = ReplaceRecord{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2645,7 +3001,7 @@ func (x *ReplaceRecord) String() string {
 func (*ReplaceRecord) ProtoMessage() {}
 
 func (x *ReplaceRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2658,7 +3014,7 @@ func (x *ReplaceRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceRecord.ProtoReflect.Descriptor instead.
 func (*ReplaceRecord) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{22}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReplaceRecord) GetRecord() *Record {
@@ -2688,7 +3044,7 @@ type SetLevel struct {
 
 func (x *SetLevel) Reset() {
 	*x = SetLevel{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2700,7 +3056,7 @@ func (x *SetLevel) String() string {
 func (*SetLevel) ProtoMessage() {}
 
 func (x *SetLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2713,7 +3069,7 @@ func (x *SetLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLevel.ProtoReflect.Descriptor instead.
 func (*SetLevel) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{23}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SetLevel) GetLevel() uint32 {
@@ -2734,7 +3090,7 @@ type Found struct {
 
 func (x *Found) Reset() {
 	*x = Found{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2746,7 +3102,7 @@ func (x *Found) String() string {
 func (*Found) ProtoMessage() {}
 
 func (x *Found) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2759,7 +3115,7 @@ func (x *Found) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Found.ProtoReflect.Descriptor instead.
 func (*Found) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{24}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Found) GetEpoch() string {
@@ -2813,7 +3169,7 @@ type Publish struct {
 
 func (x *Publish) Reset() {
 	*x = Publish{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2825,7 +3181,7 @@ func (x *Publish) String() string {
 func (*Publish) ProtoMessage() {}
 
 func (x *Publish) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2838,7 +3194,7 @@ func (x *Publish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Publish.ProtoReflect.Descriptor instead.
 func (*Publish) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{25}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Publish) GetRevision() uint64 {
@@ -2961,7 +3317,7 @@ type Pin struct {
 
 func (x *Pin) Reset() {
 	*x = Pin{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2973,7 +3329,7 @@ func (x *Pin) String() string {
 func (*Pin) ProtoMessage() {}
 
 func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2986,7 +3342,7 @@ func (x *Pin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pin.ProtoReflect.Descriptor instead.
 func (*Pin) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{26}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Pin) GetUntil() *timestamppb.Timestamp {
@@ -3039,7 +3395,7 @@ type Unpublish struct {
 
 func (x *Unpublish) Reset() {
 	*x = Unpublish{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3051,7 +3407,7 @@ func (x *Unpublish) String() string {
 func (*Unpublish) ProtoMessage() {}
 
 func (x *Unpublish) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3064,7 +3420,7 @@ func (x *Unpublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unpublish.ProtoReflect.Descriptor instead.
 func (*Unpublish) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{27}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Unpublish) GetRevision() uint64 {
@@ -3166,7 +3522,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3178,7 +3534,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3191,7 +3547,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{28}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Import) GetRecords() []*Record {
@@ -3277,7 +3633,7 @@ type Shed struct {
 
 func (x *Shed) Reset() {
 	*x = Shed{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3645,7 @@ func (x *Shed) String() string {
 func (*Shed) ProtoMessage() {}
 
 func (x *Shed) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3658,7 @@ func (x *Shed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shed.ProtoReflect.Descriptor instead.
 func (*Shed) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{29}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Shed) GetRevisions() []uint64 {
@@ -3341,7 +3697,7 @@ type ResyncProgress struct {
 
 func (x *ResyncProgress) Reset() {
 	*x = ResyncProgress{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3353,7 +3709,7 @@ func (x *ResyncProgress) String() string {
 func (*ResyncProgress) ProtoMessage() {}
 
 func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3366,7 +3722,7 @@ func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncProgress.ProtoReflect.Descriptor instead.
 func (*ResyncProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{30}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ResyncProgress) GetId() string {
@@ -3424,7 +3780,7 @@ type Served struct {
 
 func (x *Served) Reset() {
 	*x = Served{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3436,7 +3792,7 @@ func (x *Served) String() string {
 func (*Served) ProtoMessage() {}
 
 func (x *Served) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3449,7 +3805,7 @@ func (x *Served) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Served.ProtoReflect.Descriptor instead.
 func (*Served) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{31}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Served) GetPosition() *Position {
@@ -3477,7 +3833,7 @@ type SetMember struct {
 
 func (x *SetMember) Reset() {
 	*x = SetMember{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3845,7 @@ func (x *SetMember) String() string {
 func (*SetMember) ProtoMessage() {}
 
 func (x *SetMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3858,7 @@ func (x *SetMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMember.ProtoReflect.Descriptor instead.
 func (*SetMember) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{32}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SetMember) GetMember() *Member {
@@ -3523,7 +3879,7 @@ type RemoveMember struct {
 
 func (x *RemoveMember) Reset() {
 	*x = RemoveMember{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3535,7 +3891,7 @@ func (x *RemoveMember) String() string {
 func (*RemoveMember) ProtoMessage() {}
 
 func (x *RemoveMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3548,7 +3904,7 @@ func (x *RemoveMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMember.ProtoReflect.Descriptor instead.
 func (*RemoveMember) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{33}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RemoveMember) GetSite() string {
@@ -3569,7 +3925,7 @@ type SetSettings struct {
 
 func (x *SetSettings) Reset() {
 	*x = SetSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3581,7 +3937,7 @@ func (x *SetSettings) String() string {
 func (*SetSettings) ProtoMessage() {}
 
 func (x *SetSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3594,7 +3950,7 @@ func (x *SetSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettings.ProtoReflect.Descriptor instead.
 func (*SetSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{34}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SetSettings) GetSettings() *GroupSettings {
@@ -3615,7 +3971,7 @@ type SetGroup struct {
 
 func (x *SetGroup) Reset() {
 	*x = SetGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3627,7 +3983,7 @@ func (x *SetGroup) String() string {
 func (*SetGroup) ProtoMessage() {}
 
 func (x *SetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3640,7 +3996,7 @@ func (x *SetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroup.ProtoReflect.Descriptor instead.
 func (*SetGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{35}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SetGroup) GetGroup() *Group {
@@ -3661,7 +4017,7 @@ type ForgetGroup struct {
 
 func (x *ForgetGroup) Reset() {
 	*x = ForgetGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3673,7 +4029,7 @@ func (x *ForgetGroup) String() string {
 func (*ForgetGroup) ProtoMessage() {}
 
 func (x *ForgetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3686,7 +4042,7 @@ func (x *ForgetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroup.ProtoReflect.Descriptor instead.
 func (*ForgetGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{36}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ForgetGroup) GetPath() string {
@@ -3710,7 +4066,7 @@ type Prune struct {
 
 func (x *Prune) Reset() {
 	*x = Prune{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3722,7 +4078,7 @@ func (x *Prune) String() string {
 func (*Prune) ProtoMessage() {}
 
 func (x *Prune) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3735,7 +4091,7 @@ func (x *Prune) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prune.ProtoReflect.Descriptor instead.
 func (*Prune) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{37}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Prune) GetThrough() uint64 {
@@ -3789,7 +4145,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3801,7 +4157,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3814,7 +4170,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{38}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Conflict) GetRepository() string {
@@ -3922,7 +4278,7 @@ type NoteConflict struct {
 
 func (x *NoteConflict) Reset() {
 	*x = NoteConflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3934,7 +4290,7 @@ func (x *NoteConflict) String() string {
 func (*NoteConflict) ProtoMessage() {}
 
 func (x *NoteConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3947,7 +4303,7 @@ func (x *NoteConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteConflict.ProtoReflect.Descriptor instead.
 func (*NoteConflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *NoteConflict) GetConflict() *Conflict {
@@ -3980,7 +4336,7 @@ type SettleConflict struct {
 
 func (x *SettleConflict) Reset() {
 	*x = SettleConflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3992,7 +4348,7 @@ func (x *SettleConflict) String() string {
 func (*SettleConflict) ProtoMessage() {}
 
 func (x *SettleConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4005,7 +4361,7 @@ func (x *SettleConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflict.ProtoReflect.Descriptor instead.
 func (*SettleConflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SettleConflict) GetRepository() string {
@@ -4053,7 +4409,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4065,7 +4421,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4078,7 +4434,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Deletion) GetRepository() string {
@@ -4149,7 +4505,7 @@ type NoteDeletion struct {
 
 func (x *NoteDeletion) Reset() {
 	*x = NoteDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4161,7 +4517,7 @@ func (x *NoteDeletion) String() string {
 func (*NoteDeletion) ProtoMessage() {}
 
 func (x *NoteDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4174,7 +4530,7 @@ func (x *NoteDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteDeletion.ProtoReflect.Descriptor instead.
 func (*NoteDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *NoteDeletion) GetRepository() string {
@@ -4226,7 +4582,7 @@ type Expire struct {
 
 func (x *Expire) Reset() {
 	*x = Expire{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4238,7 +4594,7 @@ func (x *Expire) String() string {
 func (*Expire) ProtoMessage() {}
 
 func (x *Expire) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4251,7 +4607,7 @@ func (x *Expire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expire.ProtoReflect.Descriptor instead.
 func (*Expire) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Expire) GetRevisions() []uint64 {
@@ -4286,7 +4642,7 @@ type SettleDeletion struct {
 
 func (x *SettleDeletion) Reset() {
 	*x = SettleDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4298,7 +4654,7 @@ func (x *SettleDeletion) String() string {
 func (*SettleDeletion) ProtoMessage() {}
 
 func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4311,7 +4667,7 @@ func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleDeletion.ProtoReflect.Descriptor instead.
 func (*SettleDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SettleDeletion) GetRepository() string {
@@ -4353,7 +4709,7 @@ type AcceptEpoch struct {
 
 func (x *AcceptEpoch) Reset() {
 	*x = AcceptEpoch{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4365,7 +4721,7 @@ func (x *AcceptEpoch) String() string {
 func (*AcceptEpoch) ProtoMessage() {}
 
 func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4378,7 +4734,7 @@ func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpoch.ProtoReflect.Descriptor instead.
 func (*AcceptEpoch) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AcceptEpoch) GetEpoch() string {
@@ -4428,7 +4784,7 @@ type RestoreCatalog struct {
 
 func (x *RestoreCatalog) Reset() {
 	*x = RestoreCatalog{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4440,7 +4796,7 @@ func (x *RestoreCatalog) String() string {
 func (*RestoreCatalog) ProtoMessage() {}
 
 func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4453,7 +4809,7 @@ func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalog.ProtoReflect.Descriptor instead.
 func (*RestoreCatalog) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RestoreCatalog) GetId() string {
@@ -4572,7 +4928,7 @@ type SnapshotItem struct {
 
 func (x *SnapshotItem) Reset() {
 	*x = SnapshotItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4584,7 +4940,7 @@ func (x *SnapshotItem) String() string {
 func (*SnapshotItem) ProtoMessage() {}
 
 func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4597,7 +4953,7 @@ func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotItem.ProtoReflect.Descriptor instead.
 func (*SnapshotItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SnapshotItem) GetKind() isSnapshotItem_Kind {
@@ -4844,7 +5200,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4856,7 +5212,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4869,7 +5225,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -5086,7 +5442,7 @@ type ResyncSeen struct {
 
 func (x *ResyncSeen) Reset() {
 	*x = ResyncSeen{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5098,7 +5454,7 @@ func (x *ResyncSeen) String() string {
 func (*ResyncSeen) ProtoMessage() {}
 
 func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5111,7 +5467,7 @@ func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncSeen.ProtoReflect.Descriptor instead.
 func (*ResyncSeen) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ResyncSeen) GetRefs() []string {
@@ -5134,7 +5490,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5146,7 +5502,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5159,7 +5515,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SnapshotTrailer) GetItems() uint64 {
@@ -5194,7 +5550,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5206,7 +5562,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5219,7 +5575,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Plan) GetName() string {
@@ -5288,7 +5644,7 @@ type Wave struct {
 
 func (x *Wave) Reset() {
 	*x = Wave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5300,7 +5656,7 @@ func (x *Wave) String() string {
 func (*Wave) ProtoMessage() {}
 
 func (x *Wave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5313,7 +5669,7 @@ func (x *Wave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Wave.ProtoReflect.Descriptor instead.
 func (*Wave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Wave) GetName() string {
@@ -5423,7 +5779,7 @@ type Gate struct {
 
 func (x *Gate) Reset() {
 	*x = Gate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5435,7 +5791,7 @@ func (x *Gate) String() string {
 func (*Gate) ProtoMessage() {}
 
 func (x *Gate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5448,7 +5804,7 @@ func (x *Gate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gate.ProtoReflect.Descriptor instead.
 func (*Gate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Gate) GetKind() isGate_Kind {
@@ -5503,7 +5859,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5515,7 +5871,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5528,7 +5884,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
 }
 
 // Check sends requests to a URL until it answers with a 2xx status.
@@ -5560,7 +5916,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5572,7 +5928,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5585,7 +5941,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Check) GetUrl() string {
@@ -5662,7 +6018,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5674,7 +6030,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5687,7 +6043,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Window) GetAllow() []string {
@@ -5719,7 +6075,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5731,7 +6087,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5744,7 +6100,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Release) GetTarget() *Descriptor {
@@ -5807,7 +6163,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5819,7 +6175,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5832,7 +6188,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Policy) GetName() string {
@@ -5934,7 +6290,7 @@ type Rollout struct {
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5946,7 +6302,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5959,7 +6315,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Rollout) GetId() string {
@@ -6149,7 +6505,7 @@ type RolloutItem struct {
 
 func (x *RolloutItem) Reset() {
 	*x = RolloutItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6161,7 +6517,7 @@ func (x *RolloutItem) String() string {
 func (*RolloutItem) ProtoMessage() {}
 
 func (x *RolloutItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6174,7 +6530,7 @@ func (x *RolloutItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutItem.ProtoReflect.Descriptor instead.
 func (*RolloutItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RolloutItem) GetRepository() string {
@@ -6262,7 +6618,7 @@ type Cover struct {
 
 func (x *Cover) Reset() {
 	*x = Cover{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6274,7 +6630,7 @@ func (x *Cover) String() string {
 func (*Cover) ProtoMessage() {}
 
 func (x *Cover) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6287,7 +6643,7 @@ func (x *Cover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cover.ProtoReflect.Descriptor instead.
 func (*Cover) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Cover) GetKind() Cover_Kind {
@@ -6329,7 +6685,7 @@ type ReleaseFile struct {
 
 func (x *ReleaseFile) Reset() {
 	*x = ReleaseFile{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6341,7 +6697,7 @@ func (x *ReleaseFile) String() string {
 func (*ReleaseFile) ProtoMessage() {}
 
 func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6354,7 +6710,7 @@ func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFile.ProtoReflect.Descriptor instead.
 func (*ReleaseFile) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ReleaseFile) GetName() string {
@@ -6403,7 +6759,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6415,7 +6771,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6428,7 +6784,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Released) GetRelease() *ReleaseFile {
@@ -6476,7 +6832,7 @@ type Undone struct {
 
 func (x *Undone) Reset() {
 	*x = Undone{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6488,7 +6844,7 @@ func (x *Undone) String() string {
 func (*Undone) ProtoMessage() {}
 
 func (x *Undone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6501,7 +6857,7 @@ func (x *Undone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Undone.ProtoReflect.Descriptor instead.
 func (*Undone) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Undone) GetBy() string {
@@ -6549,7 +6905,7 @@ type UndoneImage struct {
 
 func (x *UndoneImage) Reset() {
 	*x = UndoneImage{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6561,7 +6917,7 @@ func (x *UndoneImage) String() string {
 func (*UndoneImage) ProtoMessage() {}
 
 func (x *UndoneImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6574,7 +6930,7 @@ func (x *UndoneImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoneImage.ProtoReflect.Descriptor instead.
 func (*UndoneImage) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *UndoneImage) GetDigest() string {
@@ -6631,7 +6987,7 @@ type RolloutWave struct {
 
 func (x *RolloutWave) Reset() {
 	*x = RolloutWave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6643,7 +6999,7 @@ func (x *RolloutWave) String() string {
 func (*RolloutWave) ProtoMessage() {}
 
 func (x *RolloutWave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6656,7 +7012,7 @@ func (x *RolloutWave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutWave.ProtoReflect.Descriptor instead.
 func (*RolloutWave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RolloutWave) GetName() string {
@@ -6732,7 +7088,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6744,7 +7100,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6757,7 +7113,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Exception) GetPast() string {
@@ -6823,7 +7179,7 @@ type RolloutGate struct {
 
 func (x *RolloutGate) Reset() {
 	*x = RolloutGate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6835,7 +7191,7 @@ func (x *RolloutGate) String() string {
 func (*RolloutGate) ProtoMessage() {}
 
 func (x *RolloutGate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6848,7 +7204,7 @@ func (x *RolloutGate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGate.ProtoReflect.Descriptor instead.
 func (*RolloutGate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RolloutGate) GetAfter() bool {
@@ -6962,7 +7318,7 @@ type GateAnswer struct {
 
 func (x *GateAnswer) Reset() {
 	*x = GateAnswer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6974,7 +7330,7 @@ func (x *GateAnswer) String() string {
 func (*GateAnswer) ProtoMessage() {}
 
 func (x *GateAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6987,7 +7343,7 @@ func (x *GateAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateAnswer.ProtoReflect.Descriptor instead.
 func (*GateAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *GateAnswer) GetAt() *timestamppb.Timestamp {
@@ -7067,7 +7423,7 @@ type RolloutGroup struct {
 
 func (x *RolloutGroup) Reset() {
 	*x = RolloutGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7079,7 +7435,7 @@ func (x *RolloutGroup) String() string {
 func (*RolloutGroup) ProtoMessage() {}
 
 func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7092,7 +7448,7 @@ func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGroup.ProtoReflect.Descriptor instead.
 func (*RolloutGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RolloutGroup) GetGroup() string {
@@ -7203,7 +7559,7 @@ type RolloutReceipt struct {
 
 func (x *RolloutReceipt) Reset() {
 	*x = RolloutReceipt{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7215,7 +7571,7 @@ func (x *RolloutReceipt) String() string {
 func (*RolloutReceipt) ProtoMessage() {}
 
 func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7228,7 +7584,7 @@ func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutReceipt.ProtoReflect.Descriptor instead.
 func (*RolloutReceipt) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RolloutReceipt) GetSite() string {
@@ -7291,7 +7647,7 @@ type RolloutStep struct {
 
 func (x *RolloutStep) Reset() {
 	*x = RolloutStep{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7303,7 +7659,7 @@ func (x *RolloutStep) String() string {
 func (*RolloutStep) ProtoMessage() {}
 
 func (x *RolloutStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7316,7 +7672,7 @@ func (x *RolloutStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutStep.ProtoReflect.Descriptor instead.
 func (*RolloutStep) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RolloutStep) GetAt() *timestamppb.Timestamp {
@@ -7415,7 +7771,7 @@ type StartRollout struct {
 
 func (x *StartRollout) Reset() {
 	*x = StartRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7427,7 +7783,7 @@ func (x *StartRollout) String() string {
 func (*StartRollout) ProtoMessage() {}
 
 func (x *StartRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7440,7 +7796,7 @@ func (x *StartRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollout.ProtoReflect.Descriptor instead.
 func (*StartRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *StartRollout) GetRollout() *Rollout {
@@ -7495,7 +7851,7 @@ type SteerRollout struct {
 
 func (x *SteerRollout) Reset() {
 	*x = SteerRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7507,7 +7863,7 @@ func (x *SteerRollout) String() string {
 func (*SteerRollout) ProtoMessage() {}
 
 func (x *SteerRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7520,7 +7876,7 @@ func (x *SteerRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRollout.ProtoReflect.Descriptor instead.
 func (*SteerRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SteerRollout) GetId() string {
@@ -7591,7 +7947,7 @@ type ObserveRollout struct {
 
 func (x *ObserveRollout) Reset() {
 	*x = ObserveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7603,7 +7959,7 @@ func (x *ObserveRollout) String() string {
 func (*ObserveRollout) ProtoMessage() {}
 
 func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7616,7 +7972,7 @@ func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveRollout.ProtoReflect.Descriptor instead.
 func (*ObserveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ObserveRollout) GetId() string {
@@ -7681,7 +8037,7 @@ type JoinedGroup struct {
 
 func (x *JoinedGroup) Reset() {
 	*x = JoinedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7693,7 +8049,7 @@ func (x *JoinedGroup) String() string {
 func (*JoinedGroup) ProtoMessage() {}
 
 func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7706,7 +8062,7 @@ func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinedGroup.ProtoReflect.Descriptor instead.
 func (*JoinedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *JoinedGroup) GetGroup() string {
@@ -7744,7 +8100,7 @@ type ObservedGroup struct {
 
 func (x *ObservedGroup) Reset() {
 	*x = ObservedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7756,7 +8112,7 @@ func (x *ObservedGroup) String() string {
 func (*ObservedGroup) ProtoMessage() {}
 
 func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7769,7 +8125,7 @@ func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedGroup.ProtoReflect.Descriptor instead.
 func (*ObservedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ObservedGroup) GetGroup() string {
@@ -7830,7 +8186,7 @@ type ObservedCheck struct {
 
 func (x *ObservedCheck) Reset() {
 	*x = ObservedCheck{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7842,7 +8198,7 @@ func (x *ObservedCheck) String() string {
 func (*ObservedCheck) ProtoMessage() {}
 
 func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7855,7 +8211,7 @@ func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedCheck.ProtoReflect.Descriptor instead.
 func (*ObservedCheck) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ObservedCheck) GetWave() uint32 {
@@ -7922,7 +8278,7 @@ type ArchivedRollout struct {
 
 func (x *ArchivedRollout) Reset() {
 	*x = ArchivedRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7934,7 +8290,7 @@ func (x *ArchivedRollout) String() string {
 func (*ArchivedRollout) ProtoMessage() {}
 
 func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7947,7 +8303,7 @@ func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchivedRollout.ProtoReflect.Descriptor instead.
 func (*ArchivedRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ArchivedRollout) GetId() string {
@@ -7982,7 +8338,7 @@ type ArchiveRollout struct {
 
 func (x *ArchiveRollout) Reset() {
 	*x = ArchiveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7994,7 +8350,7 @@ func (x *ArchiveRollout) String() string {
 func (*ArchiveRollout) ProtoMessage() {}
 
 func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8007,7 +8363,7 @@ func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveRollout.ProtoReflect.Descriptor instead.
 func (*ArchiveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ArchiveRollout) GetRollout() *ArchivedRollout {
@@ -8034,7 +8390,7 @@ type StoredPlan struct {
 
 func (x *StoredPlan) Reset() {
 	*x = StoredPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8046,7 +8402,7 @@ func (x *StoredPlan) String() string {
 func (*StoredPlan) ProtoMessage() {}
 
 func (x *StoredPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8059,7 +8415,7 @@ func (x *StoredPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPlan.ProtoReflect.Descriptor instead.
 func (*StoredPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *StoredPlan) GetName() string {
@@ -8103,7 +8459,7 @@ type SetPlan struct {
 
 func (x *SetPlan) Reset() {
 	*x = SetPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8115,7 +8471,7 @@ func (x *SetPlan) String() string {
 func (*SetPlan) ProtoMessage() {}
 
 func (x *SetPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8128,7 +8484,7 @@ func (x *SetPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlan.ProtoReflect.Descriptor instead.
 func (*SetPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *SetPlan) GetName() string {
@@ -8160,7 +8516,7 @@ type SetPolicies struct {
 
 func (x *SetPolicies) Reset() {
 	*x = SetPolicies{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8172,7 +8528,7 @@ func (x *SetPolicies) String() string {
 func (*SetPolicies) ProtoMessage() {}
 
 func (x *SetPolicies) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8185,7 +8541,7 @@ func (x *SetPolicies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicies.ProtoReflect.Descriptor instead.
 func (*SetPolicies) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *SetPolicies) GetPolicies() []*Policy {
@@ -8230,7 +8586,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8242,7 +8598,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8255,7 +8611,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{84}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Freeze) GetGroup() string {
@@ -8319,7 +8675,7 @@ type FreezeException struct {
 
 func (x *FreezeException) Reset() {
 	*x = FreezeException{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8331,7 +8687,7 @@ func (x *FreezeException) String() string {
 func (*FreezeException) ProtoMessage() {}
 
 func (x *FreezeException) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8344,7 +8700,7 @@ func (x *FreezeException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeException.ProtoReflect.Descriptor instead.
 func (*FreezeException) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{85}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *FreezeException) GetRollout() string {
@@ -8401,7 +8757,7 @@ type FrozenReturn struct {
 
 func (x *FrozenReturn) Reset() {
 	*x = FrozenReturn{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8413,7 +8769,7 @@ func (x *FrozenReturn) String() string {
 func (*FrozenReturn) ProtoMessage() {}
 
 func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8426,7 +8782,7 @@ func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenReturn.ProtoReflect.Descriptor instead.
 func (*FrozenReturn) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{86}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *FrozenReturn) GetRepository() string {
@@ -8475,7 +8831,7 @@ type SetFreeze struct {
 
 func (x *SetFreeze) Reset() {
 	*x = SetFreeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8487,7 +8843,7 @@ func (x *SetFreeze) String() string {
 func (*SetFreeze) ProtoMessage() {}
 
 func (x *SetFreeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8500,7 +8856,7 @@ func (x *SetFreeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreeze.ProtoReflect.Descriptor instead.
 func (*SetFreeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{87}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *SetFreeze) GetFreeze() *Freeze {
@@ -8521,7 +8877,7 @@ type SetFreezesAbove struct {
 
 func (x *SetFreezesAbove) Reset() {
 	*x = SetFreezesAbove{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8533,7 +8889,7 @@ func (x *SetFreezesAbove) String() string {
 func (*SetFreezesAbove) ProtoMessage() {}
 
 func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8546,7 +8902,7 @@ func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezesAbove.ProtoReflect.Descriptor instead.
 func (*SetFreezesAbove) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{88}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *SetFreezesAbove) GetFreezes() []*Freeze {
@@ -8647,17 +9003,42 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\aremoved\x18\x06 \x01(\bR\aremoved\x12\x16\n" +
 	"\x06shared\x18\a \x01(\tR\x06shared\x12\x14\n" +
 	"\x05level\x18\b \x01(\rR\x05level\x12#\n" +
-	"\rregistry_urls\x18\t \x03(\tR\fregistryUrls\"\x99\x03\n" +
+	"\rregistry_urls\x18\t \x03(\tR\fregistryUrls\"\xcb\x03\n" +
 	"\rGroupSettings\x12D\n" +
 	"\x06labels\x18\x01 \x03(\v2,.fanout.catalog.v1.GroupSettings.LabelsEntryR\x06labels\x12=\n" +
 	"\tsubscribe\x18\x02 \x01(\v2\x1f.fanout.catalog.v1.SubscriptionR\tsubscribe\x12<\n" +
 	"\apublish\x18\x03 \x01(\v2\".fanout.catalog.v1.PublishSettingsR\apublish\x126\n" +
 	"\x05drift\x18\x04 \x01(\v2 .fanout.catalog.v1.DriftSettingsR\x05drift\x12\x1a\n" +
 	"\bsiblings\x18\x05 \x01(\bR\bsiblings\x126\n" +
-	"\thold_time\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\bholdTime\x1a9\n" +
+	"\thold_time\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\bholdTime\x120\n" +
+	"\x03own\x18\a \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xda\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"o\n" +
+	"\fGroupConfigs\x128\n" +
+	"\aconfigs\x18\x01 \x03(\v2\x1e.fanout.catalog.v1.GroupConfigR\aconfigs\x12%\n" +
+	"\x0eallow_removals\x18\x02 \x01(\bR\rallowRemovals\"\x94\x01\n" +
+	"\vGroupConfig\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06groups\x18\x02 \x03(\tR\x06groups\x126\n" +
+	"\x06values\x18\x03 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x06values\x12!\n" +
+	"\fdisplay_name\x18\x04 \x01(\tR\vdisplayName\"\xa2\x03\n" +
+	"\vGroupValues\x12B\n" +
+	"\x06labels\x18\x01 \x03(\v2*.fanout.catalog.v1.GroupValues.LabelsEntryR\x06labels\x12?\n" +
+	"\frepositories\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.PatternsR\frepositories\x125\n" +
+	"\aexclude\x18\x03 \x01(\v2\x1b.fanout.catalog.v1.PatternsR\aexclude\x12\x17\n" +
+	"\x04keep\x18\x04 \x01(\rH\x00R\x04keep\x88\x01\x01\x120\n" +
+	"\x04tags\x18\x05 \x01(\v2\x1c.fanout.catalog.v1.TagFilterR\x04tags\x12#\n" +
+	"\rdrift_changed\x18\x06 \x01(\tR\fdriftChanged\x12#\n" +
+	"\rdrift_deleted\x18\a \x01(\tR\fdriftDeleted\x1a9\n" +
+	"\vLabelsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
+	"\x05_keep\"&\n" +
+	"\bPatterns\x12\x1a\n" +
+	"\bpatterns\x18\x01 \x03(\tR\bpatterns\"+\n" +
+	"\x0fSetGroupConfigs\x12\x18\n" +
+	"\aconfigs\x18\x01 \x01(\fR\aconfigs\"\xda\x01\n" +
 	"\x0fPublishSettings\x12\"\n" +
 	"\frepositories\x18\x01 \x03(\tR\frepositories\x12\x18\n" +
 	"\aexclude\x18\x02 \x03(\tR\aexclude\x12\x1a\n" +
@@ -8669,14 +9050,15 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\adigests\x18\x1e \x03(\tR\adigests\"C\n" +
 	"\rDriftSettings\x12\x18\n" +
 	"\achanged\x18\x01 \x01(\tR\achanged\x12\x18\n" +
-	"\adeleted\x18\x02 \x01(\tR\adeleted\"\xc8\x02\n" +
+	"\adeleted\x18\x02 \x01(\tR\adeleted\"\xfa\x02\n" +
 	"\x05Group\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12<\n" +
 	"\x06labels\x18\x02 \x03(\v2$.fanout.catalog.v1.Group.LabelsEntryR\x06labels\x120\n" +
 	"\x06demand\x18\x03 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\x122\n" +
 	"\x05sites\x18\x04 \x03(\v2\x1c.fanout.catalog.v1.GroupSiteR\x05sites\x12\x12\n" +
 	"\x04keep\x18\x05 \x01(\rR\x04keep\x128\n" +
-	"\tkeep_rule\x18\x06 \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x1a9\n" +
+	"\tkeep_rule\x18\x06 \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x120\n" +
+	"\x03own\x18\a \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"i\n" +
@@ -8691,7 +9073,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05level\x18\x04 \x01(\rR\x05level\x12!\n" +
 	"\ftime_doubted\x18\x05 \x01(\bR\vtimeDoubted\x12\x1a\n" +
 	"\bchecksum\x18\n" +
-	" \x01(\tR\bchecksum\"\xcf\x13\n" +
+	" \x01(\tR\bchecksum\"\xa1\x14\n" +
 	"\x06Change\x120\n" +
 	"\x05found\x18\x01 \x01(\v2\x18.fanout.catalog.v1.FoundH\x00R\x05found\x126\n" +
 	"\apublish\x18\x02 \x01(\v2\x1a.fanout.catalog.v1.PublishH\x00R\apublish\x12<\n" +
@@ -8734,7 +9116,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x04shed\x18Q \x01(\v2\x17.fanout.catalog.v1.ShedH\x00R\x04shed\x12@\n" +
 	"\vset_budgets\x18d \x01(\v2\x1d.fanout.catalog.v1.SetBudgetsH\x00R\n" +
 	"setBudgets\x12P\n" +
-	"\x11set_rate_override\x18e \x01(\v2\".fanout.catalog.v1.SetRateOverrideH\x00R\x0fsetRateOverrideB\x06\n" +
+	"\x11set_rate_override\x18e \x01(\v2\".fanout.catalog.v1.SetRateOverrideH\x00R\x0fsetRateOverride\x12P\n" +
+	"\x11set_group_configs\x18n \x01(\v2\".fanout.catalog.v1.SetGroupConfigsH\x00R\x0fsetGroupConfigsB\x06\n" +
 	"\x04kind\"L\n" +
 	"\x0eReplaceRecords\x12:\n" +
 	"\arecords\x18\x01 \x03(\v2 .fanout.catalog.v1.ReplaceRecordR\arecords\"Z\n" +
@@ -9287,7 +9670,7 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Obstacle)(0),                 // 0: fanout.catalog.v1.Obstacle
 	(Cover_Kind)(0),               // 1: fanout.catalog.v1.Cover.Kind
@@ -9307,112 +9690,118 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*Scope)(nil),                 // 15: fanout.catalog.v1.Scope
 	(*Member)(nil),                // 16: fanout.catalog.v1.Member
 	(*GroupSettings)(nil),         // 17: fanout.catalog.v1.GroupSettings
-	(*PublishSettings)(nil),       // 18: fanout.catalog.v1.PublishSettings
-	(*DriftSettings)(nil),         // 19: fanout.catalog.v1.DriftSettings
-	(*Group)(nil),                 // 20: fanout.catalog.v1.Group
-	(*GroupSite)(nil),             // 21: fanout.catalog.v1.GroupSite
-	(*Command)(nil),               // 22: fanout.catalog.v1.Command
-	(*Change)(nil),                // 23: fanout.catalog.v1.Change
-	(*ReplaceRecords)(nil),        // 24: fanout.catalog.v1.ReplaceRecords
-	(*ReplaceRecord)(nil),         // 25: fanout.catalog.v1.ReplaceRecord
-	(*SetLevel)(nil),              // 26: fanout.catalog.v1.SetLevel
-	(*Found)(nil),                 // 27: fanout.catalog.v1.Found
-	(*Publish)(nil),               // 28: fanout.catalog.v1.Publish
-	(*Pin)(nil),                   // 29: fanout.catalog.v1.Pin
-	(*Unpublish)(nil),             // 30: fanout.catalog.v1.Unpublish
-	(*Import)(nil),                // 31: fanout.catalog.v1.Import
-	(*Shed)(nil),                  // 32: fanout.catalog.v1.Shed
-	(*ResyncProgress)(nil),        // 33: fanout.catalog.v1.ResyncProgress
-	(*Served)(nil),                // 34: fanout.catalog.v1.Served
-	(*SetMember)(nil),             // 35: fanout.catalog.v1.SetMember
-	(*RemoveMember)(nil),          // 36: fanout.catalog.v1.RemoveMember
-	(*SetSettings)(nil),           // 37: fanout.catalog.v1.SetSettings
-	(*SetGroup)(nil),              // 38: fanout.catalog.v1.SetGroup
-	(*ForgetGroup)(nil),           // 39: fanout.catalog.v1.ForgetGroup
-	(*Prune)(nil),                 // 40: fanout.catalog.v1.Prune
-	(*Conflict)(nil),              // 41: fanout.catalog.v1.Conflict
-	(*NoteConflict)(nil),          // 42: fanout.catalog.v1.NoteConflict
-	(*SettleConflict)(nil),        // 43: fanout.catalog.v1.SettleConflict
-	(*Deletion)(nil),              // 44: fanout.catalog.v1.Deletion
-	(*NoteDeletion)(nil),          // 45: fanout.catalog.v1.NoteDeletion
-	(*Expire)(nil),                // 46: fanout.catalog.v1.Expire
-	(*SettleDeletion)(nil),        // 47: fanout.catalog.v1.SettleDeletion
-	(*AcceptEpoch)(nil),           // 48: fanout.catalog.v1.AcceptEpoch
-	(*RestoreCatalog)(nil),        // 49: fanout.catalog.v1.RestoreCatalog
-	(*SnapshotItem)(nil),          // 50: fanout.catalog.v1.SnapshotItem
-	(*SnapshotHeader)(nil),        // 51: fanout.catalog.v1.SnapshotHeader
-	(*ResyncSeen)(nil),            // 52: fanout.catalog.v1.ResyncSeen
-	(*SnapshotTrailer)(nil),       // 53: fanout.catalog.v1.SnapshotTrailer
-	(*Plan)(nil),                  // 54: fanout.catalog.v1.Plan
-	(*Wave)(nil),                  // 55: fanout.catalog.v1.Wave
-	(*Gate)(nil),                  // 56: fanout.catalog.v1.Gate
-	(*Approval)(nil),              // 57: fanout.catalog.v1.Approval
-	(*Check)(nil),                 // 58: fanout.catalog.v1.Check
-	(*Window)(nil),                // 59: fanout.catalog.v1.Window
-	(*Release)(nil),               // 60: fanout.catalog.v1.Release
-	(*Policy)(nil),                // 61: fanout.catalog.v1.Policy
-	(*Rollout)(nil),               // 62: fanout.catalog.v1.Rollout
-	(*RolloutItem)(nil),           // 63: fanout.catalog.v1.RolloutItem
-	(*Cover)(nil),                 // 64: fanout.catalog.v1.Cover
-	(*ReleaseFile)(nil),           // 65: fanout.catalog.v1.ReleaseFile
-	(*Released)(nil),              // 66: fanout.catalog.v1.Released
-	(*Undone)(nil),                // 67: fanout.catalog.v1.Undone
-	(*UndoneImage)(nil),           // 68: fanout.catalog.v1.UndoneImage
-	(*RolloutWave)(nil),           // 69: fanout.catalog.v1.RolloutWave
-	(*Exception)(nil),             // 70: fanout.catalog.v1.Exception
-	(*RolloutGate)(nil),           // 71: fanout.catalog.v1.RolloutGate
-	(*GateAnswer)(nil),            // 72: fanout.catalog.v1.GateAnswer
-	(*RolloutGroup)(nil),          // 73: fanout.catalog.v1.RolloutGroup
-	(*RolloutReceipt)(nil),        // 74: fanout.catalog.v1.RolloutReceipt
-	(*RolloutStep)(nil),           // 75: fanout.catalog.v1.RolloutStep
-	(*StartRollout)(nil),          // 76: fanout.catalog.v1.StartRollout
-	(*SteerRollout)(nil),          // 77: fanout.catalog.v1.SteerRollout
-	(*ObserveRollout)(nil),        // 78: fanout.catalog.v1.ObserveRollout
-	(*JoinedGroup)(nil),           // 79: fanout.catalog.v1.JoinedGroup
-	(*ObservedGroup)(nil),         // 80: fanout.catalog.v1.ObservedGroup
-	(*ObservedCheck)(nil),         // 81: fanout.catalog.v1.ObservedCheck
-	(*ArchivedRollout)(nil),       // 82: fanout.catalog.v1.ArchivedRollout
-	(*ArchiveRollout)(nil),        // 83: fanout.catalog.v1.ArchiveRollout
-	(*StoredPlan)(nil),            // 84: fanout.catalog.v1.StoredPlan
-	(*SetPlan)(nil),               // 85: fanout.catalog.v1.SetPlan
-	(*SetPolicies)(nil),           // 86: fanout.catalog.v1.SetPolicies
-	(*Freeze)(nil),                // 87: fanout.catalog.v1.Freeze
-	(*FreezeException)(nil),       // 88: fanout.catalog.v1.FreezeException
-	(*FrozenReturn)(nil),          // 89: fanout.catalog.v1.FrozenReturn
-	(*SetFreeze)(nil),             // 90: fanout.catalog.v1.SetFreeze
-	(*SetFreezesAbove)(nil),       // 91: fanout.catalog.v1.SetFreezesAbove
-	nil,                           // 92: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 93: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 94: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 95: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 96: google.protobuf.Duration
-	(*Signature)(nil),             // 97: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 98: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 99: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 100: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 101: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 102: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 103: fanout.catalog.v1.SetAuthority
-	(*SetBudgets)(nil),            // 104: fanout.catalog.v1.SetBudgets
-	(*SetRateOverride)(nil),       // 105: fanout.catalog.v1.SetRateOverride
-	(*Access)(nil),                // 106: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 107: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 108: fanout.catalog.v1.RateOverride
+	(*GroupConfigs)(nil),          // 18: fanout.catalog.v1.GroupConfigs
+	(*GroupConfig)(nil),           // 19: fanout.catalog.v1.GroupConfig
+	(*GroupValues)(nil),           // 20: fanout.catalog.v1.GroupValues
+	(*Patterns)(nil),              // 21: fanout.catalog.v1.Patterns
+	(*SetGroupConfigs)(nil),       // 22: fanout.catalog.v1.SetGroupConfigs
+	(*PublishSettings)(nil),       // 23: fanout.catalog.v1.PublishSettings
+	(*DriftSettings)(nil),         // 24: fanout.catalog.v1.DriftSettings
+	(*Group)(nil),                 // 25: fanout.catalog.v1.Group
+	(*GroupSite)(nil),             // 26: fanout.catalog.v1.GroupSite
+	(*Command)(nil),               // 27: fanout.catalog.v1.Command
+	(*Change)(nil),                // 28: fanout.catalog.v1.Change
+	(*ReplaceRecords)(nil),        // 29: fanout.catalog.v1.ReplaceRecords
+	(*ReplaceRecord)(nil),         // 30: fanout.catalog.v1.ReplaceRecord
+	(*SetLevel)(nil),              // 31: fanout.catalog.v1.SetLevel
+	(*Found)(nil),                 // 32: fanout.catalog.v1.Found
+	(*Publish)(nil),               // 33: fanout.catalog.v1.Publish
+	(*Pin)(nil),                   // 34: fanout.catalog.v1.Pin
+	(*Unpublish)(nil),             // 35: fanout.catalog.v1.Unpublish
+	(*Import)(nil),                // 36: fanout.catalog.v1.Import
+	(*Shed)(nil),                  // 37: fanout.catalog.v1.Shed
+	(*ResyncProgress)(nil),        // 38: fanout.catalog.v1.ResyncProgress
+	(*Served)(nil),                // 39: fanout.catalog.v1.Served
+	(*SetMember)(nil),             // 40: fanout.catalog.v1.SetMember
+	(*RemoveMember)(nil),          // 41: fanout.catalog.v1.RemoveMember
+	(*SetSettings)(nil),           // 42: fanout.catalog.v1.SetSettings
+	(*SetGroup)(nil),              // 43: fanout.catalog.v1.SetGroup
+	(*ForgetGroup)(nil),           // 44: fanout.catalog.v1.ForgetGroup
+	(*Prune)(nil),                 // 45: fanout.catalog.v1.Prune
+	(*Conflict)(nil),              // 46: fanout.catalog.v1.Conflict
+	(*NoteConflict)(nil),          // 47: fanout.catalog.v1.NoteConflict
+	(*SettleConflict)(nil),        // 48: fanout.catalog.v1.SettleConflict
+	(*Deletion)(nil),              // 49: fanout.catalog.v1.Deletion
+	(*NoteDeletion)(nil),          // 50: fanout.catalog.v1.NoteDeletion
+	(*Expire)(nil),                // 51: fanout.catalog.v1.Expire
+	(*SettleDeletion)(nil),        // 52: fanout.catalog.v1.SettleDeletion
+	(*AcceptEpoch)(nil),           // 53: fanout.catalog.v1.AcceptEpoch
+	(*RestoreCatalog)(nil),        // 54: fanout.catalog.v1.RestoreCatalog
+	(*SnapshotItem)(nil),          // 55: fanout.catalog.v1.SnapshotItem
+	(*SnapshotHeader)(nil),        // 56: fanout.catalog.v1.SnapshotHeader
+	(*ResyncSeen)(nil),            // 57: fanout.catalog.v1.ResyncSeen
+	(*SnapshotTrailer)(nil),       // 58: fanout.catalog.v1.SnapshotTrailer
+	(*Plan)(nil),                  // 59: fanout.catalog.v1.Plan
+	(*Wave)(nil),                  // 60: fanout.catalog.v1.Wave
+	(*Gate)(nil),                  // 61: fanout.catalog.v1.Gate
+	(*Approval)(nil),              // 62: fanout.catalog.v1.Approval
+	(*Check)(nil),                 // 63: fanout.catalog.v1.Check
+	(*Window)(nil),                // 64: fanout.catalog.v1.Window
+	(*Release)(nil),               // 65: fanout.catalog.v1.Release
+	(*Policy)(nil),                // 66: fanout.catalog.v1.Policy
+	(*Rollout)(nil),               // 67: fanout.catalog.v1.Rollout
+	(*RolloutItem)(nil),           // 68: fanout.catalog.v1.RolloutItem
+	(*Cover)(nil),                 // 69: fanout.catalog.v1.Cover
+	(*ReleaseFile)(nil),           // 70: fanout.catalog.v1.ReleaseFile
+	(*Released)(nil),              // 71: fanout.catalog.v1.Released
+	(*Undone)(nil),                // 72: fanout.catalog.v1.Undone
+	(*UndoneImage)(nil),           // 73: fanout.catalog.v1.UndoneImage
+	(*RolloutWave)(nil),           // 74: fanout.catalog.v1.RolloutWave
+	(*Exception)(nil),             // 75: fanout.catalog.v1.Exception
+	(*RolloutGate)(nil),           // 76: fanout.catalog.v1.RolloutGate
+	(*GateAnswer)(nil),            // 77: fanout.catalog.v1.GateAnswer
+	(*RolloutGroup)(nil),          // 78: fanout.catalog.v1.RolloutGroup
+	(*RolloutReceipt)(nil),        // 79: fanout.catalog.v1.RolloutReceipt
+	(*RolloutStep)(nil),           // 80: fanout.catalog.v1.RolloutStep
+	(*StartRollout)(nil),          // 81: fanout.catalog.v1.StartRollout
+	(*SteerRollout)(nil),          // 82: fanout.catalog.v1.SteerRollout
+	(*ObserveRollout)(nil),        // 83: fanout.catalog.v1.ObserveRollout
+	(*JoinedGroup)(nil),           // 84: fanout.catalog.v1.JoinedGroup
+	(*ObservedGroup)(nil),         // 85: fanout.catalog.v1.ObservedGroup
+	(*ObservedCheck)(nil),         // 86: fanout.catalog.v1.ObservedCheck
+	(*ArchivedRollout)(nil),       // 87: fanout.catalog.v1.ArchivedRollout
+	(*ArchiveRollout)(nil),        // 88: fanout.catalog.v1.ArchiveRollout
+	(*StoredPlan)(nil),            // 89: fanout.catalog.v1.StoredPlan
+	(*SetPlan)(nil),               // 90: fanout.catalog.v1.SetPlan
+	(*SetPolicies)(nil),           // 91: fanout.catalog.v1.SetPolicies
+	(*Freeze)(nil),                // 92: fanout.catalog.v1.Freeze
+	(*FreezeException)(nil),       // 93: fanout.catalog.v1.FreezeException
+	(*FrozenReturn)(nil),          // 94: fanout.catalog.v1.FrozenReturn
+	(*SetFreeze)(nil),             // 95: fanout.catalog.v1.SetFreeze
+	(*SetFreezesAbove)(nil),       // 96: fanout.catalog.v1.SetFreezesAbove
+	nil,                           // 97: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 98: fanout.catalog.v1.GroupValues.LabelsEntry
+	nil,                           // 99: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 100: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 101: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 102: google.protobuf.Duration
+	(*Signature)(nil),             // 103: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 104: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 105: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 106: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 107: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 108: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 109: fanout.catalog.v1.SetAuthority
+	(*SetBudgets)(nil),            // 110: fanout.catalog.v1.SetBudgets
+	(*SetRateOverride)(nil),       // 111: fanout.catalog.v1.SetRateOverride
+	(*Access)(nil),                // 112: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 113: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 114: fanout.catalog.v1.RateOverride
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	3,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
 	3,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	95,  // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	95,  // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
-	60,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	96,  // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	97,  // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	101, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	101, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	65,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
+	102, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	103, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
 	5,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	95,  // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	95,  // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	95,  // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	101, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	101, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	101, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
 	6,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
-	95,  // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
+	101, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
 	7,   // 13: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
 	10,  // 14: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
 	11,  // 15: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
@@ -9421,195 +9810,204 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	15,  // 18: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
 	13,  // 19: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
 	9,   // 20: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	92,  // 21: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	97,  // 21: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
 	9,   // 22: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	18,  // 23: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	19,  // 24: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	96,  // 25: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	93,  // 26: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	15,  // 27: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	21,  // 28: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	12,  // 29: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	95,  // 30: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	23,  // 31: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	27,  // 32: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	28,  // 33: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	30,  // 34: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	31,  // 35: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	35,  // 36: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	36,  // 37: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	37,  // 38: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	38,  // 39: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	39,  // 40: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	40,  // 41: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	42,  // 42: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	43,  // 43: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	48,  // 44: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	49,  // 45: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	45,  // 46: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	47,  // 47: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	76,  // 48: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	77,  // 49: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	78,  // 50: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	86,  // 51: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	90,  // 52: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	91,  // 53: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	26,  // 54: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	98,  // 55: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	24,  // 56: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	99,  // 57: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	100, // 58: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	101, // 59: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	102, // 60: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	103, // 61: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	83,  // 62: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	85,  // 63: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	88,  // 64: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	46,  // 65: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	32,  // 66: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	104, // 67: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	105, // 68: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
-	25,  // 69: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	4,   // 70: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	3,   // 71: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 72: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	95,  // 73: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	95,  // 74: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	29,  // 75: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	95,  // 76: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	3,   // 77: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 78: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	7,   // 79: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	8,   // 80: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	15,  // 81: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 82: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	7,   // 83: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	15,  // 84: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	7,   // 85: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	15,  // 86: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	16,  // 87: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	17,  // 88: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	20,  // 89: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	3,   // 90: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	95,  // 91: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	95,  // 92: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	95,  // 93: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	41,  // 94: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	95,  // 95: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	4,   // 96: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	20,  // 97: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	8,   // 98: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	62,  // 99: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	61,  // 100: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	87,  // 101: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	66,  // 102: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	51,  // 103: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	4,   // 104: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	16,  // 105: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	20,  // 106: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	53,  // 107: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	52,  // 108: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	41,  // 109: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	44,  // 110: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	62,  // 111: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	82,  // 112: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	7,   // 113: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	8,   // 114: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	95,  // 115: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	17,  // 116: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	15,  // 117: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	61,  // 118: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	87,  // 119: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	87,  // 120: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	33,  // 121: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	34,  // 122: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	106, // 123: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	107, // 124: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	84,  // 125: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	66,  // 126: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	82,  // 127: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	68,  // 128: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	108, // 129: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	13,  // 130: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	55,  // 131: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	96,  // 132: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	56,  // 133: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	56,  // 134: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	59,  // 135: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	96,  // 136: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	94,  // 137: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	57,  // 138: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	58,  // 139: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	96,  // 140: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	96,  // 141: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	3,   // 142: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 143: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	96,  // 144: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	63,  // 145: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	54,  // 146: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	69,  // 147: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	73,  // 148: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	95,  // 149: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	95,  // 150: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	75,  // 151: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	65,  // 152: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	67,  // 153: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	63,  // 154: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	3,   // 155: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 156: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	64,  // 157: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	1,   // 158: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	95,  // 159: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	65,  // 160: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	95,  // 161: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	95,  // 162: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	70,  // 163: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	67,  // 164: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	95,  // 165: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	95,  // 166: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	96,  // 167: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	71,  // 168: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	70,  // 169: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	95,  // 170: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	96,  // 171: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	96,  // 172: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	95,  // 173: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	72,  // 174: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	95,  // 175: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	95,  // 176: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	95,  // 177: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	96,  // 178: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	74,  // 179: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 180: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	95,  // 181: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	95,  // 182: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	95,  // 183: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	2,   // 184: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	62,  // 185: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	80,  // 186: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	81,  // 187: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	96,  // 188: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	79,  // 189: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 190: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	96,  // 191: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	72,  // 192: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	95,  // 193: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	82,  // 194: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	95,  // 195: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	61,  // 196: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	61,  // 197: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	95,  // 198: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	95,  // 199: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	88,  // 200: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	95,  // 201: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	89,  // 202: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	87,  // 203: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	87,  // 204: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	205, // [205:205] is the sub-list for method output_type
-	205, // [205:205] is the sub-list for method input_type
-	205, // [205:205] is the sub-list for extension type_name
-	205, // [205:205] is the sub-list for extension extendee
-	0,   // [0:205] is the sub-list for field type_name
+	23,  // 23: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	24,  // 24: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	102, // 25: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	20,  // 26: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
+	19,  // 27: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
+	20,  // 28: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
+	98,  // 29: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
+	21,  // 30: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
+	21,  // 31: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
+	10,  // 32: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
+	99,  // 33: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	15,  // 34: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	26,  // 35: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	12,  // 36: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	20,  // 37: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
+	101, // 38: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	28,  // 39: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	32,  // 40: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	33,  // 41: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	35,  // 42: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	36,  // 43: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	40,  // 44: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	41,  // 45: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	42,  // 46: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	43,  // 47: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	44,  // 48: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	45,  // 49: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	47,  // 50: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	48,  // 51: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	53,  // 52: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	54,  // 53: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	50,  // 54: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	52,  // 55: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	81,  // 56: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	82,  // 57: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	83,  // 58: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	91,  // 59: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	95,  // 60: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	96,  // 61: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	31,  // 62: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	104, // 63: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	29,  // 64: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	105, // 65: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	106, // 66: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	107, // 67: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	108, // 68: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	109, // 69: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	88,  // 70: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	90,  // 71: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	93,  // 72: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	51,  // 73: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	37,  // 74: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
+	110, // 75: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	111, // 76: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	22,  // 77: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
+	30,  // 78: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	4,   // 79: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	3,   // 80: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 81: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	101, // 82: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	101, // 83: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	34,  // 84: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	101, // 85: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	3,   // 86: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 87: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	7,   // 88: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	8,   // 89: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	15,  // 90: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 91: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	7,   // 92: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	15,  // 93: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	7,   // 94: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	15,  // 95: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	16,  // 96: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	17,  // 97: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	25,  // 98: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	3,   // 99: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	101, // 100: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	101, // 101: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	101, // 102: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	46,  // 103: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	101, // 104: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	4,   // 105: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	25,  // 106: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	8,   // 107: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	67,  // 108: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	66,  // 109: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	92,  // 110: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	71,  // 111: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	56,  // 112: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	4,   // 113: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	16,  // 114: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	25,  // 115: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	58,  // 116: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	57,  // 117: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	46,  // 118: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	49,  // 119: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	67,  // 120: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	87,  // 121: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	7,   // 122: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	8,   // 123: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	101, // 124: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	17,  // 125: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	15,  // 126: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	66,  // 127: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	92,  // 128: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	92,  // 129: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	38,  // 130: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	39,  // 131: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	112, // 132: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	113, // 133: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	89,  // 134: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	71,  // 135: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	87,  // 136: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	73,  // 137: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	114, // 138: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	13,  // 139: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	60,  // 140: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	102, // 141: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	61,  // 142: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	61,  // 143: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	64,  // 144: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	102, // 145: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	100, // 146: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	62,  // 147: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	63,  // 148: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	102, // 149: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	102, // 150: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	3,   // 151: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 152: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	102, // 153: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	68,  // 154: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	59,  // 155: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	74,  // 156: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	78,  // 157: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	101, // 158: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	101, // 159: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	80,  // 160: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	70,  // 161: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	72,  // 162: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	68,  // 163: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	3,   // 164: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 165: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	69,  // 166: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	1,   // 167: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	101, // 168: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	70,  // 169: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	101, // 170: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	101, // 171: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	75,  // 172: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	72,  // 173: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	101, // 174: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	101, // 175: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	102, // 176: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	76,  // 177: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	75,  // 178: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	101, // 179: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	102, // 180: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	102, // 181: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	101, // 182: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	77,  // 183: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	101, // 184: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	101, // 185: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	101, // 186: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	102, // 187: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	79,  // 188: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 189: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	101, // 190: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	101, // 191: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	101, // 192: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	2,   // 193: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	67,  // 194: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	85,  // 195: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	86,  // 196: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	102, // 197: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	84,  // 198: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 199: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	102, // 200: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	77,  // 201: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	101, // 202: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	87,  // 203: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	101, // 204: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	66,  // 205: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	66,  // 206: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	101, // 207: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	101, // 208: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	93,  // 209: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	101, // 210: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	94,  // 211: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	92,  // 212: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	92,  // 213: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	214, // [214:214] is the sub-list for method output_type
+	214, // [214:214] is the sub-list for method input_type
+	214, // [214:214] is the sub-list for extension type_name
+	214, // [214:214] is the sub-list for extension extendee
+	0,   // [0:214] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -9620,7 +10018,8 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 	file_fanout_catalog_v1_access_proto_init()
 	file_fanout_catalog_v1_budget_proto_init()
 	file_fanout_catalog_v1_trust_proto_init()
-	file_fanout_catalog_v1_catalog_proto_msgTypes[20].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[17].OneofWrappers = []any{}
+	file_fanout_catalog_v1_catalog_proto_msgTypes[25].OneofWrappers = []any{
 		(*Change_Found)(nil),
 		(*Change_Publish)(nil),
 		(*Change_Unpublish)(nil),
@@ -9658,9 +10057,10 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_Shed)(nil),
 		(*Change_SetBudgets)(nil),
 		(*Change_SetRateOverride)(nil),
+		(*Change_SetGroupConfigs)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[28].OneofWrappers = []any{}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[47].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[33].OneofWrappers = []any{}
+	file_fanout_catalog_v1_catalog_proto_msgTypes[52].OneofWrappers = []any{
 		(*SnapshotItem_Header)(nil),
 		(*SnapshotItem_Record)(nil),
 		(*SnapshotItem_Member)(nil),
@@ -9672,7 +10072,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*SnapshotItem_Rollout)(nil),
 		(*SnapshotItem_Archived)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[53].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[58].OneofWrappers = []any{
 		(*Gate_Approval)(nil),
 		(*Gate_Check)(nil),
 	}
@@ -9682,7 +10082,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   92,
+			NumMessages:   98,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

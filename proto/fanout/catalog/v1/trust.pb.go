@@ -36,7 +36,9 @@ type Signature struct {
 	// of others.
 	Released [][]byte `protobuf:"bytes,4,rep,name=released,proto3" json:"released,omitempty"`
 	// lifecycle is the Ed25519 signature of a record's lifecycle, by the same key. Empty: the record has none.
-	Lifecycle     []byte `protobuf:"bytes,5,opt,name=lifecycle,proto3" json:"lifecycle,omitempty"`
+	Lifecycle []byte `protobuf:"bytes,5,opt,name=lifecycle,proto3" json:"lifecycle,omitempty"`
+	// group_configs is the Ed25519 signature of those of an access table, by the same key. Empty: headquarters is older.
+	GroupConfigs  []byte `protobuf:"bytes,6,opt,name=group_configs,json=groupConfigs,proto3" json:"group_configs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -106,17 +108,25 @@ func (x *Signature) GetLifecycle() []byte {
 	return nil
 }
 
+func (x *Signature) GetGroupConfigs() []byte {
+	if x != nil {
+		return x.GroupConfigs
+	}
+	return nil
+}
+
 var File_fanout_catalog_v1_trust_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_trust_proto_rawDesc = "" +
 	"\n" +
-	"\x1dfanout/catalog/v1/trust.proto\x12\x11fanout.catalog.v1\"\x88\x01\n" +
+	"\x1dfanout/catalog/v1/trust.proto\x12\x11fanout.catalog.v1\"\xad\x01\n" +
 	"\tSignature\x12\x15\n" +
 	"\x06key_id\x18\x01 \x01(\tR\x05keyId\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\tR\x05epoch\x12\x1a\n" +
 	"\breleased\x18\x04 \x03(\fR\breleased\x12\x1c\n" +
-	"\tlifecycle\x18\x05 \x01(\fR\tlifecycleB?Z=github.com/fanout-io/fanout/proto/fanout/catalog/v1;catalogv1b\x06proto3"
+	"\tlifecycle\x18\x05 \x01(\fR\tlifecycle\x12#\n" +
+	"\rgroup_configs\x18\x06 \x01(\fR\fgroupConfigsB?Z=github.com/fanout-io/fanout/proto/fanout/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_fanout_catalog_v1_trust_proto_rawDescOnce sync.Once

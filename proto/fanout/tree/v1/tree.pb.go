@@ -2231,7 +2231,9 @@ type GroupHealth struct {
 	// keep_rule is absent if the group shows everything, or if its keep counts tags.
 	KeepRule *v1.KeepRule `protobuf:"bytes,30,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
 	// rate_override replaces the budget of the group's link. Absent: none.
-	RateOverride  *v1.RateOverride `protobuf:"bytes,40,opt,name=rate_override,json=rateOverride,proto3" json:"rate_override,omitempty"`
+	RateOverride *v1.RateOverride `protobuf:"bytes,40,opt,name=rate_override,json=rateOverride,proto3" json:"rate_override,omitempty"`
+	// own is as in fanout.catalog.v1.Group.
+	Own           *v1.GroupValues `protobuf:"bytes,50,opt,name=own,proto3" json:"own,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2409,6 +2411,13 @@ func (x *GroupHealth) GetKeepRule() *v1.KeepRule {
 func (x *GroupHealth) GetRateOverride() *v1.RateOverride {
 	if x != nil {
 		return x.RateOverride
+	}
+	return nil
+}
+
+func (x *GroupHealth) GetOwn() *v1.GroupValues {
+	if x != nil {
+		return x.Own
 	}
 	return nil
 }
@@ -5150,7 +5159,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05sites\x18\x03 \x03(\v2\x1a.fanout.tree.v1.SiteHealthR\x05sites\x124\n" +
 	"\apending\x18\x04 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\apending\x124\n" +
 	"\asettled\x18\x05 \x03(\v2\x1a.fanout.tree.v1.SettledRefR\asettled\x12#\n" +
-	"\rremoved_sites\x18\x06 \x03(\tR\fremovedSites\"\x9e\a\n" +
+	"\rremoved_sites\x18\x06 \x03(\tR\fremovedSites\"\xd0\a\n" +
 	"\vGroupHealth\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -5173,7 +5182,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x04lost\x18\x17 \x01(\bR\x04lost\x124\n" +
 	"\breceived\x18\x18 \x01(\v2\x18.fanout.catalog.v1.ScopeR\breceived\x128\n" +
 	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x12D\n" +
-	"\rrate_override\x18( \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\frateOverride\x1a9\n" +
+	"\rrate_override\x18( \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\frateOverride\x120\n" +
+	"\x03own\x182 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd6\x10\n" +
@@ -5509,9 +5519,10 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*v1.GroupSite)(nil),          // 72: fanout.catalog.v1.GroupSite
 	(*v1.KeepRule)(nil),           // 73: fanout.catalog.v1.KeepRule
 	(*v1.RateOverride)(nil),       // 74: fanout.catalog.v1.RateOverride
-	(v11.DeltaStep)(0),            // 75: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 76: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 77: fanout.catalog.v1.Change
+	(*v1.GroupValues)(nil),        // 75: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 76: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 77: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 78: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	38,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
@@ -5569,79 +5580,80 @@ var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	63,  // 52: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
 	73,  // 53: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
 	74,  // 54: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	69,  // 55: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	35,  // 56: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	35,  // 57: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	69,  // 58: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	69,  // 59: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	69,  // 60: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	69,  // 61: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	63,  // 62: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	69,  // 63: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	38,  // 64: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	34,  // 65: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	69,  // 66: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	33,  // 67: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	69,  // 68: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	31,  // 69: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	30,  // 70: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	38,  // 71: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	32,  // 72: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	38,  // 73: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	69,  // 74: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	69,  // 75: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	38,  // 76: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	39,  // 77: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	37,  // 78: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	69,  // 79: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	75,  // 80: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	76,  // 81: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	27,  // 82: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	42,  // 83: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	57,  // 84: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	44,  // 85: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	21,  // 86: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	21,  // 87: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	24,  // 88: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	25,  // 89: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	42,  // 90: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 91: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	77,  // 92: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	47,  // 93: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	60,  // 94: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	58,  // 95: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	59,  // 96: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	51,  // 97: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	48,  // 98: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	52,  // 99: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	76,  // 100: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	49,  // 101: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	53,  // 102: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	14,  // 103: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	41,  // 104: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	45,  // 105: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 106: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 107: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 108: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	48,  // 109: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 110: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 111: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 112: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 113: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	43,  // 114: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	46,  // 115: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 116: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 117: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 118: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	49,  // 119: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 120: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 121: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 122: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	113, // [113:123] is the sub-list for method output_type
-	103, // [103:113] is the sub-list for method input_type
-	103, // [103:103] is the sub-list for extension type_name
-	103, // [103:103] is the sub-list for extension extendee
-	0,   // [0:103] is the sub-list for field type_name
+	75,  // 55: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	69,  // 56: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	35,  // 57: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	35,  // 58: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	69,  // 59: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	69,  // 60: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	69,  // 61: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	69,  // 62: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	63,  // 63: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	69,  // 64: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	38,  // 65: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	34,  // 66: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	69,  // 67: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	33,  // 68: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	69,  // 69: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	31,  // 70: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	30,  // 71: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	38,  // 72: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	32,  // 73: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	38,  // 74: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	69,  // 75: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	69,  // 76: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	38,  // 77: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	39,  // 78: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	37,  // 79: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	69,  // 80: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	76,  // 81: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	77,  // 82: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	27,  // 83: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	42,  // 84: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	57,  // 85: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	44,  // 86: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	21,  // 87: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	21,  // 88: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	24,  // 89: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	25,  // 90: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	42,  // 91: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 92: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	78,  // 93: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	47,  // 94: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	60,  // 95: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	58,  // 96: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	59,  // 97: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	51,  // 98: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	48,  // 99: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	52,  // 100: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	77,  // 101: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	49,  // 102: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	53,  // 103: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	14,  // 104: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	41,  // 105: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	45,  // 106: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 107: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 108: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 109: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	48,  // 110: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 111: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 112: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 113: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 114: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	43,  // 115: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	46,  // 116: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 117: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 118: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 119: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	49,  // 120: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 121: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 122: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 123: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	114, // [114:124] is the sub-list for method output_type
+	104, // [104:114] is the sub-list for method input_type
+	104, // [104:104] is the sub-list for extension type_name
+	104, // [104:104] is the sub-list for extension extendee
+	0,   // [0:104] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
