@@ -57,6 +57,9 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 		if m.level >= LifecycleLevel {
 			next.Budgets = m.access.GetBudgets()
 		}
+		if m.level >= GroupConfigLevel {
+			next.GroupConfigs = m.access.GetGroupConfigs()
+		}
 		next.Decided = true
 	}
 	if err := validateAccess(next); err != nil {
@@ -65,7 +68,7 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 	if m.founded && m.access.GetDecided() && sameAccess(m.access, next) || proto.Equal(m.access, next) {
 		return refuse(ErrUnchanged, "this table already applies")
 	}
-	m.access = next
+	m.putAccess(next)
 	return nil
 }
 
@@ -76,7 +79,7 @@ func AccessChanges(held, next *catalogv1.Access) []*catalogv1.Change {
 	tables := []*catalogv1.Access{{}}
 	if next != nil {
 		tables[0] = proto.CloneOf(next)
-		tables[0].Budgets = nil // older members would keep them
+		tables[0].Budgets, tables[0].GroupConfigs = nil, nil // older members would keep them
 	}
 	if held.GetDecided() && sameAccess(held, tables[0]) && !samePeople(held, tables[0]) {
 		between := proto.CloneOf(tables[0])

@@ -160,6 +160,8 @@ type state struct {
 	access *catalogv1.Access      // nil: never set; replaced, never modified
 	tokens []*catalogv1.JoinToken // by group and site; replaced, never modified
 
+	groupConfigs *catalogv1.GroupConfigs // those of access, decoded
+
 	plans    []*catalogv1.StoredPlan // by name; replaced, never modified
 	released []*catalogv1.Released   // by their start; replaced, never modified
 
@@ -305,6 +307,8 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 		err = m.setAccess(k.SetAccess, actor)
 	case *catalogv1.Change_SetBudgets:
 		err = m.setBudgets(k.SetBudgets.GetBudgets(), actor)
+	case *catalogv1.Change_SetGroupConfigs:
+		err = m.setGroupConfigs(k.SetGroupConfigs.GetConfigs(), actor)
 	case *catalogv1.Change_SetRateOverride:
 		err = m.setRateOverride(k.SetRateOverride.GetOverride())
 	case *catalogv1.Change_ReplaceRecords:

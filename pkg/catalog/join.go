@@ -212,7 +212,7 @@ func (m *Machine) changeAccess(actor string, change func(*catalogv1.Access)) *Re
 	if err := validateAccess(next); err != nil {
 		return err
 	}
-	m.access = next
+	m.putAccess(next)
 	return nil
 }
 

@@ -29,9 +29,10 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //     A resync can be a difference, and a catalog can be partial: see resync.go and partial.go.
 //   - 6: the groups of a rollout store their obstacle, and its steps their reason: see ObstacleOf and StepReason.
 //   - 7: a clock that is far ahead goes back, and a time that the leader doubts counts less: see setClock.
+//   - 8: headquarters stores settings for groups, and a group obeys them: see group_config.go.
 //
 // Raise the constant when a level has been released and another rule must change.
-const FeatureLevel = 7
+const FeatureLevel = 8
 
 // RolloutLevel is the feature level from which a rollout can continue after a takeover or past a gate, takes in
 // groups that join, has unchanged refs, and waits for signatures.

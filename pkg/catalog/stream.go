@@ -408,7 +408,8 @@ func (m *Machine) restoreDelivery(h *catalogv1.SnapshotHeader) error {
 	if err := validateUndone(h.Undone); err != nil {
 		return corrupt("%v", err)
 	}
-	m.access, m.tokens, m.plans, m.archived, m.released = h.Access, h.Tokens, h.Plans, h.Archived, h.Released
+	m.putAccess(h.Access)
+	m.tokens, m.plans, m.archived, m.released = h.Tokens, h.Plans, h.Archived, h.Released
 	if err := validateRateOverride(h.RateOverride); err != nil {
 		return corrupt("%v", err)
 	}

@@ -32,6 +32,9 @@ func (l *leadership) checkAccessLevel(c *catalogv1.Change) error {
 	if (c.GetSetBudgets() != nil || c.GetSetRateOverride() != nil) && l.n.Catalog().Level() < catalog.LifecycleLevel {
 		return refused("budgets can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
+	if c.GetSetGroupConfigs() != nil && l.n.Catalog().Level() < catalog.GroupConfigLevel {
+		return refused("the settings of groups can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
+	}
 	switch c.GetKind().(type) {
 	case *catalogv1.Change_SetAccess, *catalogv1.Change_AddToken, *catalogv1.Change_DeleteToken,
 		*catalogv1.Change_UseToken, *catalogv1.Change_SetRevocation, *catalogv1.Change_SetAuthority:
@@ -99,7 +102,7 @@ func (a *attachClient) noteAccess(ctx context.Context, w *treev1.Welcome, told *
 		!catalog.NewerAccess(told, snap.Access()) && !n.trust.provesAccess(told, snap.Access()) {
 		return nil
 	}
-	if err := n.trust.acceptAccess(told); err != nil {
+	if err := n.trust.acceptAccess(told, snap.Access()); err != nil {
 		n.trust.refuseAccess(n.log, err)
 		return nil
 	}
@@ -116,5 +119,5 @@ func (a *attachClient) noteAccess(ctx context.Context, w *treev1.Welcome, told *
 	if err := results[0].Err; err != nil && !errors.Is(err, catalog.ErrUnchanged) {
 		return fmt.Errorf("%w: the access table that the parent reported: %w", ErrRefused, err)
 	}
-	return nil
+	return a.obey(ctx, snap)
 }

@@ -48,7 +48,9 @@ func (a *attachClient) run() {
 	logged := ""       // the error in the last log line
 	var lost time.Time // since when no parent could be reached
 	a.patience = cfg.Timeouts.Call
-	a.awaitLevel()
+	if sub := a.l.n.cfg.Settings.GetSubscribe(); sub.GetKeep() > 0 || sub.GetTags() != nil {
+		a.awaitLevel()
+	}
 	for first := 0; ctx.Err() == nil; {
 		tr := a.attachToAny(ctx, cfg.Parents, first, false)
 		if first = tr.next; tr.attached {

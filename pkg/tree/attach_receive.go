@@ -71,7 +71,10 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 				return err
 			}
 			if told := k.Heartbeat.GetAccess(); told != nil {
-				access = told
+				if access = told; len(told.GetGroupConfigs()) > 0 {
+					a.awaitLevel()
+					h.touch()
+				}
 			}
 			if err := a.noteAccess(h.ctx, w, access); err != nil {
 				return err

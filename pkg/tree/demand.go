@@ -30,7 +30,7 @@ func (n *Node) demand() *catalogv1.Scope {
 
 // demandOf returns the demand of a snapshot, and reports whether a parent accepts it.
 func (n *Node) demandOf(snap *catalog.Snapshot) (*catalogv1.Scope, bool) {
-	parts := []any{snap.Settings()}
+	parts := []any{snap.Settings(), snap.GroupConfigs(), snap.Level()}
 	for g := range snap.Groups() {
 		parts = append(parts, g)
 	}
@@ -59,11 +59,7 @@ func (c *demandCache) get(parts []any, union func() (*catalogv1.Scope, bool)) (*
 type demands map[string]*catalogv1.Scope
 
 func (n *Node) demands(snap *catalog.Snapshot) demands {
-	settings := n.cfg.Settings
-	if settings == nil {
-		settings = snap.Settings()
-	}
-	own := subscriptionOf(settings)
+	own := subscriptionOf(cmp.Or(n.allSettings(snap), snap.Settings()))
 	if own.GetKeep() > 0 || own.GetTags() != nil {
 		// The limit of tags applies to the group's own registries. The groups below may want more.
 		own = &catalogv1.Subscription{Repositories: own.Repositories, Exclude: own.Exclude}
@@ -105,7 +101,7 @@ func (l *leadership) admit(ctx context.Context, h *treev1.Hello) error {
 	known, _ := snap.Group(h.GetGroup())
 	g := &catalogv1.Group{
 		Path: h.GetGroup(), Labels: h.GetLabels(), Demand: catalog.Union(snap.Cut(h.GetGroup(), h.GetDemand())),
-		Sites: known.GetSites(), Keep: known.GetKeep(), KeepRule: known.GetKeepRule(),
+		Sites: known.GetSites(), Keep: known.GetKeep(), KeepRule: known.GetKeepRule(), Own: known.GetOwn(),
 	}
 	changes, refusal := l.makeSpace(snap, g)
 	switch {

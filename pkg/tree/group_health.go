@@ -78,7 +78,7 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 		Position: snap.Position(),
 		Labels:   snap.Settings().GetLabels(), State: string(states.Synced), Carrier: l.roster.Load().GetCarrier(),
 		Demand: n.demand(), Received: n.Received(snap), Sites: n.groupSites(snap), Keep: snap.Keep(),
-		KeepRule:      snap.KeepRule(),
+		KeepRule: snap.KeepRule(), Own: ownValues(snap),
 		DetachedSince: l.attach.detachedSince(), Parents: n.cfg.Parents, FallbackParents: n.cfg.FallbackParents,
 	}
 	if f := snap.Freeze(); f != nil && f.Until.AsTime().After(n.cfg.Env.Now()) {

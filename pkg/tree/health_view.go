@@ -129,7 +129,7 @@ func (n *Node) Health(refs ...catalog.Ref) HealthView {
 		}
 	}
 	add(&catalogv1.Group{Path: n.cfg.Group, Labels: snap.Settings().GetLabels(), Sites: n.groupSites(snap),
-		Keep: snap.Keep(), KeepRule: snap.KeepRule()})
+		Keep: snap.Keep(), KeepRule: snap.KeepRule(), Own: ownValues(snap)})
 	for g := range snap.Groups() {
 		add(g)
 	}

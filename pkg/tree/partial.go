@@ -13,13 +13,10 @@ func (n *Node) wantedPartial(snap *catalog.Snapshot) *catalogv1.Partial {
 	return snap.WantedPartial(n.cfg.Group, cmp.Or(n.wantedSettings(snap), snap.Settings()).GetSubscribe())
 }
 
-// awaitLevel lets a new group that keeps few tags raise its feature level before it attaches. Otherwise its parent would
-// begin to send all records. The level stays low while a member is old or has never answered, so the wait is bounded.
+// awaitLevel lets a new group that may keep few tags raise its feature level before it takes records. Otherwise its parent
+// would begin to send all of them. The level stays low while a member is old or has never answered, so the wait is bounded.
 func (a *attachClient) awaitLevel() {
 	n := a.l.n
-	if sub := n.cfg.Settings.GetSubscribe(); sub.GetKeep() == 0 && sub.GetTags() == nil {
-		return
-	}
 	changed, stop := n.fsm.changed.Watch()
 	defer stop()
 	timeout := time.After(n.cfg.Timeouts.Call)

@@ -163,7 +163,8 @@ func isForwardable(c *catalogv1.Change) bool {
 		*catalogv1.Change_SetFreeze, *catalogv1.Change_SetAccess,
 		*catalogv1.Change_AddToken, *catalogv1.Change_DeleteToken, *catalogv1.Change_UseToken,
 		*catalogv1.Change_SetRevocation, *catalogv1.Change_SetAuthority, *catalogv1.Change_SetPlan,
-		*catalogv1.Change_AddFreezeException, *catalogv1.Change_SetBudgets, *catalogv1.Change_SetRateOverride:
+		*catalogv1.Change_AddFreezeException, *catalogv1.Change_SetBudgets, *catalogv1.Change_SetRateOverride,
+		*catalogv1.Change_SetGroupConfigs:
 		return true
 	}
 	return false

@@ -301,6 +301,9 @@ func lostAccess(old, next *catalogv1.Access) (lost []string) {
 	if old.GetDecided() && !proto.Equal(rules(old), rules(next)) {
 		lost = append(lost, "its roles and grants, which differ from those of headquarters")
 	}
+	if len(old.GetGroupConfigs()) > 0 && len(next.GetGroupConfigs()) == 0 {
+		lost = append(lost, "the settings that headquarters has given to groups")
+	}
 	var names []string
 	for _, r := range lostRevocations(old, next) {
 		names = append(names, r.GetId())

@@ -119,6 +119,10 @@ func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts [
 		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{
 			SetBudgets: &catalogv1.SetBudgets{Budgets: budgets}}})
 	}
+	if configs := saved.Access().GetGroupConfigs(); len(configs) > 0 {
+		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetGroupConfigs{
+			SetGroupConfigs: &catalogv1.SetGroupConfigs{Configs: configs}}})
+	}
 	for _, p := range saved.Plans() {
 		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetPlan{
 			SetPlan: &catalogv1.SetPlan{Name: p.GetName(), File: p.GetFile()}}})

@@ -83,9 +83,14 @@ func (s *trustState) checkAccess(a *catalogv1.Access) error {
 }
 
 // acceptAccess returns why this group must not store a table of who may do what, or nil.
-func (s *trustState) acceptAccess(a *catalogv1.Access) error {
+func (s *trustState) acceptAccess(a, held *catalogv1.Access) error {
 	if len(s.cfg.Trust.Roots) == 0 {
 		return nil
+	}
+	// A headquarters that has had settings of groups also signs that it has none.
+	if len(held.GetGroupConfigs()) > 0 && held.GetSignature() != nil && a.GetSignature() != nil &&
+		a.GetEpoch() == held.GetEpoch() && len(a.GetSignature().GetGroupConfigs()) == 0 {
+		return fmt.Errorf("%w: the settings of groups were left out", trust.ErrForged)
 	}
 	return s.tolerate(s.checkAccess(a))
 }

@@ -14,6 +14,7 @@ const (
 	recordType    = "application/vnd.fanout.record.v1"
 	lifecycleType = "application/vnd.fanout.lifecycle.v1"
 	accessType    = "application/vnd.fanout.access.v1"
+	groupsType    = "application/vnd.fanout.group-configs.v1"
 	// pathSum is the length of the hash of a group's path.
 	pathSum = 8
 )
@@ -121,13 +122,31 @@ func lifecyclePayload(rec *catalogv1.Record, sig *catalogv1.Signature) []byte {
 
 // SignAccess signs the table of who may do what.
 func (s *Signer) SignAccess(a *catalogv1.Access) *catalogv1.Signature {
-	return s.signature(accessType, accessPayload(a))
+	sig := s.signature(accessType, accessPayload(a))
+	sig.GroupConfigs = s.signature(groupsType, groupsPayload(a, sig)).Value
+	return sig
 }
 
 // VerifyAccess verifies the table of who may do what.
 func (d *Document) VerifyAccess(a *catalogv1.Access, now time.Time) error {
 	sig := a.GetSignature()
-	return d.verify(accessType, accessPayload(a), sig.GetKeyId(), sig.GetValue(), now)
+	if err := d.verify(accessType, accessPayload(a), sig.GetKeyId(), sig.GetValue(), now); err != nil {
+		return err
+	}
+	// An older headquarters has neither the settings of groups nor their signature.
+	if len(a.GetGroupConfigs())+len(sig.GetGroupConfigs()) > 0 &&
+		d.verify(groupsType, groupsPayload(a, sig), sig.GetKeyId(), sig.GetGroupConfigs(), now) != nil {
+		return fmt.Errorf("%w: the settings of groups were changed", ErrForged)
+	}
+	return nil
+}
+
+// groupsPayload returns the settings of groups. The signature of the rest binds them to that version of the table.
+func groupsPayload(a *catalogv1.Access, sig *catalogv1.Signature) []byte {
+	var e encoder
+	e.bytes(sig.GetValue())
+	e.bytes(a.GetGroupConfigs())
+	return e.Bytes()
 }
 
 func accessPayload(a *catalogv1.Access) []byte {

@@ -27,7 +27,7 @@ func (t *Table) GroupsBelow(group string) []*catalogv1.Group {
 			sites := slices.SortedFunc(slices.Values(h.Sites),
 				func(a, b *catalogv1.GroupSite) int { return strings.Compare(a.GetSite(), b.GetSite()) })
 			out = append(out, &catalogv1.Group{Path: path, Labels: h.Labels, Demand: catalog.Union(h.Demand),
-				Sites: sites, Keep: h.Keep, KeepRule: h.KeepRule})
+				Sites: sites, Keep: h.Keep, KeepRule: h.KeepRule, Own: h.Own})
 		}
 	}
 	slices.SortFunc(out, func(a, b *catalogv1.Group) int { return strings.Compare(a.Path, b.Path) })
@@ -46,14 +46,14 @@ func (t *Table) Shape() uint64 {
 func sameShape(e *entry, g *treev1.GroupHealth) bool {
 	was, _ := e.msg.(*treev1.GroupHealth)
 	return was != nil && maps.Equal(was.Labels, g.Labels) && was.Keep == g.Keep && was.Lost == g.Lost &&
-		proto.Equal(was.Demand, g.Demand) && proto.Equal(was.KeepRule, g.KeepRule) &&
+		proto.Equal(was.Demand, g.Demand) && proto.Equal(was.KeepRule, g.KeepRule) && proto.Equal(was.Own, g.Own) &&
 		slices.EqualFunc(was.Sites, g.Sites, func(a, b *catalogv1.GroupSite) bool { return proto.Equal(a, b) })
 }
 
 // OfGroup returns the health of a group as far as the catalog has it. It has no state.
 func OfGroup(g *catalogv1.Group) *treev1.GroupHealth {
 	return &treev1.GroupHealth{Group: g.Path, Labels: g.Labels, Demand: g.Demand, Sites: g.Sites, Keep: g.Keep,
-		KeepRule: g.KeepRule}
+		KeepRule: g.KeepRule, Own: g.Own}
 }
 
 // MarkMissing marks what the catalog has and no source has reported as unreachable: the groups below, with

@@ -1,0 +1,164 @@
+// Package groupconfig decides the settings of a group from its configuration and from the documents of headquarters.
+// For each key the configuration wins, unless it has the default value, and then the first document that selects the
+// group and sets the key.
+//
+// Headquarters stores the documents in the access table, which reaches all groups. The root of each group computes its
+// settings from that and from its own configuration, and stores them with the values of the configuration. So all
+// members, and the groups above, know where each value comes from. A group obeys from catalog.GroupConfigLevel on.
+package groupconfig
+
+import (
+	"cmp"
+	"iter"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const everything, repair = "**", "repair"
+
+// Own returns the values that a configuration sets. The settings are those of the configuration, or the active ones.
+func Own(s *catalogv1.GroupSettings) *catalogv1.GroupValues {
+	if s.GetOwn() != nil {
+		return s.GetOwn()
+	}
+	v, sub := &catalogv1.GroupValues{Labels: s.GetLabels(), Tags: s.GetSubscribe().GetTags()}, s.GetSubscribe()
+	if sub != nil && !slices.Equal(sub.GetRepositories(), []string{everything}) {
+		v.Repositories = &catalogv1.Patterns{Patterns: sub.GetRepositories()}
+	}
+	if len(sub.GetExclude()) > 0 {
+		v.Exclude = &catalogv1.Patterns{Patterns: sub.GetExclude()}
+	}
+	if sub.GetKeep() > 0 {
+		v.Keep = proto.Uint32(sub.GetKeep())
+	}
+	if d := s.GetDrift().GetChanged(); d != repair {
+		v.DriftChanged = d
+	}
+	if d := s.GetDrift().GetDeleted(); d != repair {
+		v.DriftDeleted = d
+	}
+	return v
+}
+
+// Selecting returns the names and values of the documents that select a group. Headquarters takes only labels.
+func Selecting(all *catalogv1.GroupConfigs, group string) iter.Seq2[string, *catalogv1.GroupValues] {
+	return func(yield func(string, *catalogv1.GroupValues) bool) {
+		for _, c := range all.GetConfigs() {
+			v := c.GetValues()
+			if v == nil || !catalog.MatchPatterns(c.GetGroups(), nil, group) {
+				continue
+			}
+			if grouppath.Parent(group) == "" {
+				v = &catalogv1.GroupValues{Labels: v.GetLabels()}
+			}
+			if !yield(c.GetName(), v) {
+				return
+			}
+		}
+	}
+}
+
+// Resolve returns the values of a group whose configuration sets own.
+func Resolve(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group string) *catalogv1.GroupValues {
+	v := &catalogv1.GroupValues{Labels: map[string]string{}}
+	fill(v, own)
+	for _, from := range Selecting(all, group) {
+		fill(v, from)
+	}
+	return v
+}
+
+// fill gives v the keys of from that it lacks.
+func fill(v, from *catalogv1.GroupValues) {
+	labels := map[string]string{}
+	maps.Copy(labels, from.GetLabels())
+	maps.Copy(labels, v.Labels)
+	from.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
+		if to := v.ProtoReflect(); !to.Has(field) {
+			to.Set(field, value)
+		}
+		return true
+	})
+	v.Labels = labels
+}
+
+// Subscription returns the subscription that some values make.
+func Subscription(v *catalogv1.GroupValues) *catalogv1.Subscription {
+	s := &catalogv1.Subscription{Repositories: []string{everything}, Exclude: v.GetExclude().GetPatterns(), Keep: v.GetKeep()}
+	if v.GetRepositories() != nil {
+		s.Repositories = v.GetRepositories().GetPatterns()
+	}
+	if proto.Size(v.GetTags()) > 0 {
+		s.Tags = v.GetTags()
+	}
+	return s
+}
+
+// with returns settings that have some values, and the defaults for the other keys.
+func with(s *catalogv1.GroupSettings, v *catalogv1.GroupValues) *catalogv1.GroupSettings {
+	s = proto.CloneOf(s)
+	s.Labels, s.Subscribe, s.Own = v.GetLabels(), Subscription(v), nil
+	s.Drift = &catalogv1.DriftSettings{Changed: cmp.Or(v.GetDriftChanged(), repair), Deleted: cmp.Or(v.GetDriftDeleted(), repair)}
+	return s
+}
+
+// withOwn notes in new settings what the configuration sets, unless that is all that they have.
+func withOwn(s *catalogv1.GroupSettings, own *catalogv1.GroupValues) *catalogv1.GroupSettings {
+	if s.Own = nil; !proto.Equal(Own(s), own) {
+		s.Own = own
+	}
+	return s
+}
+
+// Wanted returns the settings that a group should have. file has those of its configuration, and may be nil.
+func Wanted(file *catalogv1.GroupSettings, snap *catalog.Snapshot, group string) *catalogv1.GroupSettings {
+	if file == nil || snap.GroupConfigs() == nil || snap.Level() < catalog.GroupConfigLevel {
+		return file
+	}
+	own := Own(file)
+	if s := withOwn(with(file, Resolve(own, snap.GroupConfigs(), group)), own); s.Own != nil {
+		return s
+	}
+	return file
+}
+
+// Configured returns active settings without what headquarters has set in them.
+func Configured(active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
+	if active.GetOwn() == nil {
+		return active
+	}
+	return with(active, active.GetOwn())
+}
+
+// Hold returns the wanted settings with the active subscribe.keep and subscribe.tags.
+func Hold(wanted, active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
+	s, own, was := proto.CloneOf(wanted), proto.CloneOf(Own(wanted)), Own(active)
+	s.Subscribe.Keep, s.Subscribe.Tags = active.GetSubscribe().GetKeep(), active.GetSubscribe().GetTags()
+	own.Keep, own.Tags = was.Keep, was.Tags
+	return withOwn(s, own)
+}
+
+// ByHeadquarters reports whether a change of subscribe.keep or subscribe.tags is none of the configuration.
+func ByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
+	own, was := Own(wanted), Own(active)
+	return own.GetKeep() == was.GetKeep() && proto.Equal(own.GetTags(), was.GetTags())
+}
+
+// DisplayNames returns the display names by the paths of their groups.
+func DisplayNames(all *catalogv1.GroupConfigs) map[string]string {
+	names := map[string]string{}
+	for _, c := range all.GetConfigs() {
+		if c.GetDisplayName() != "" && len(c.GetGroups()) == 1 {
+			names[c.Groups[0]] = cmp.Or(names[c.Groups[0]], c.GetDisplayName())
+		}
+	}
+	return names
+}

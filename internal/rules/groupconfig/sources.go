@@ -1,0 +1,79 @@
+package groupconfig
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Value is one key of a group's settings.
+type Value struct {
+	Key, Text string
+	// Own means that the value is from the group's configuration.
+	Own bool
+	// Document is the first one that sets the key. With Own, the group overrides it with another value.
+	Document string
+}
+
+// Values returns the settings of a group whose configuration sets own, each with its source, sorted by key.
+func Values(own *catalogv1.GroupValues, all *catalogv1.GroupConfigs, group string) []Value {
+	values, decided := map[string]Value{}, map[string]bool{}
+	for key, text := range texts(defaults) {
+		values[key] = Value{Key: key, Text: text}
+	}
+	for key, text := range texts(own) {
+		values[key] = Value{Key: key, Text: text, Own: true}
+	}
+	for name, set := range Selecting(all, group) {
+		for key, text := range texts(set) {
+			switch v := values[key]; {
+			case decided[key]:
+			case !v.Own:
+				values[key] = Value{Key: key, Text: text, Document: name}
+			case v.Text != text:
+				values[key] = Value{Key: key, Text: v.Text, Own: true, Document: name}
+			}
+			decided[key] = true
+		}
+	}
+	return slices.SortedFunc(maps.Values(values), func(a, b Value) int { return strings.Compare(a.Key, b.Key) })
+}
+
+var defaults = &catalogv1.GroupValues{
+	Repositories: &catalogv1.Patterns{Patterns: []string{everything}}, Exclude: &catalogv1.Patterns{}, Keep: new(uint32),
+	Tags: &catalogv1.TagFilter{}, DriftChanged: repair, DriftDeleted: repair,
+}
+
+// texts returns the keys that are set, with their values for people.
+func texts(v *catalogv1.GroupValues) map[string]string {
+	out := map[string]string{}
+	add := func(key string, set bool, text string) {
+		if set {
+			out[key] = text
+		}
+	}
+	for key, value := range v.GetLabels() {
+		out["labels."+key] = value
+	}
+	add("subscribe.repositories", v.GetRepositories() != nil, list(v.GetRepositories().GetPatterns(), "none"))
+	add("subscribe.exclude", v.GetExclude() != nil, list(v.GetExclude().GetPatterns(), "none"))
+	add("subscribe.keep", v != nil && v.Keep != nil, fmt.Sprint(v.GetKeep()))
+	add("drift.changed", v.GetDriftChanged() != "", v.GetDriftChanged())
+	add("drift.deleted", v.GetDriftDeleted() != "", v.GetDriftDeleted())
+	tags := []string{filter(v.GetTags().GetInclude(), v.GetTags().GetExclude())}
+	for _, r := range v.GetTags().GetRules() {
+		tags = append(tags, "in "+list(r.GetRepositories(), "")+": "+filter(r.GetInclude(), r.GetExclude()))
+	}
+	add("subscribe.tags", v.GetTags() != nil, strings.Join(tags, "; "))
+	return out
+}
+
+func list(items []string, empty string) string { return cmp.Or(strings.Join(items, ", "), empty) }
+
+func filter(include, exclude []string) string {
+	return strings.TrimSuffix(list(include, "all")+" except "+list(exclude, ""), " except ")
+}

@@ -1,0 +1,42 @@
+package groupconfig
+
+import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+// Spec is the YAML of some values, which is the same in a document and in a configuration.
+type Spec struct {
+	Labels    map[string]string `yaml:"labels,flow,omitempty"`
+	Subscribe map[string]any    `yaml:"subscribe,omitempty"`
+	Drift     map[string]string `yaml:"drift,flow,omitempty"`
+}
+
+type tagRule struct {
+	Repositories []string  `yaml:"repositories,flow,omitempty"`
+	Include      []string  `yaml:"include,flow,omitempty"`
+	Exclude      []string  `yaml:"exclude,flow,omitempty"`
+	Rules        []tagRule `yaml:"rules,omitempty"`
+}
+
+// SpecOf returns the keys that are set. A map without keys is nil.
+func SpecOf(v *catalogv1.GroupValues) Spec {
+	s := Spec{Labels: v.GetLabels()}
+	tags := tagRule{Include: v.GetTags().GetInclude(), Exclude: v.GetTags().GetExclude()}
+	for _, r := range v.GetTags().GetRules() {
+		tags.Rules = append(tags.Rules, tagRule{r.GetRepositories(), r.GetInclude(), r.GetExclude(), nil})
+	}
+	put(&s.Subscribe, "repositories", v.GetRepositories() != nil, any(v.GetRepositories().GetPatterns()))
+	put(&s.Subscribe, "exclude", v.GetExclude() != nil, any(v.GetExclude().GetPatterns()))
+	put(&s.Subscribe, "keep", v != nil && v.Keep != nil, any(v.GetKeep()))
+	put(&s.Subscribe, "tags", v.GetTags() != nil, any(tags))
+	put(&s.Drift, "changed", v.GetDriftChanged() != "", v.GetDriftChanged())
+	put(&s.Drift, "deleted", v.GetDriftDeleted() != "", v.GetDriftDeleted())
+	return s
+}
+
+func put[T any](m *map[string]T, key string, set bool, value T) {
+	if set && *m == nil {
+		*m = map[string]T{}
+	}
+	if set {
+		(*m)[key] = value
+	}
+}

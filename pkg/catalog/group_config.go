@@ -1,0 +1,94 @@
+package catalog
+
+import (
+	"bytes"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+const (
+	// GroupConfigLevel is the feature level from which headquarters stores settings for groups, and a group obeys them.
+	GroupConfigLevel = 8
+	// maxGroupConfigBytes bounds them, so that they leave room in the access table for budgets and roles.
+	maxGroupConfigBytes = maxAccess / 2
+)
+
+// GroupConfigs returns the settings that headquarters gives to groups; nil if there are none.
+func (s *Snapshot) GroupConfigs() *catalogv1.GroupConfigs { return s.groupConfigs }
+
+// GroupConfigsChange returns the change that replaces the settings of groups, or the error with which it would be refused.
+func GroupConfigsChange(all *catalogv1.GroupConfigs) (*catalogv1.Change, error) {
+	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(all)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := decodeGroupConfigs(data); err != nil {
+		return nil, err
+	}
+	return &catalogv1.Change{Kind: &catalogv1.Change_SetGroupConfigs{SetGroupConfigs: &catalogv1.SetGroupConfigs{Configs: data}}}, nil
+}
+
+// setGroupConfigs replaces the settings of groups. They are a part of the access table, which takes them to all groups.
+func (m *Machine) setGroupConfigs(data []byte, actor string) *Refusal {
+	all, err := decodeGroupConfigs(data)
+	switch {
+	case m.level < GroupConfigLevel:
+		return refuse(ErrUnknown, "a member of this group is too old for the settings of groups: upgrade its agent")
+	case !m.founded:
+		return refuse(ErrNotHeadquarters, "the settings of groups are set at headquarters only")
+	case err != nil:
+		return err
+	case proto.Equal(all, m.groupConfigs):
+		return refuse(ErrUnchanged, "these settings already apply")
+	}
+	return m.changeAccess(actor, func(a *catalogv1.Access) { a.GroupConfigs = bytes.Clone(data) })
+}
+
+// putAccess replaces the access table. Settings of groups that are not valid are ignored and not refused, since older
+// members can't check them, and all members must decide alike.
+func (m *Machine) putAccess(a *catalogv1.Access) {
+	if !bytes.Equal(a.GetGroupConfigs(), m.access.GetGroupConfigs()) {
+		m.groupConfigs, _ = decodeGroupConfigs(a.GetGroupConfigs())
+	}
+	m.access = a
+}
+
+func decodeGroupConfigs(data []byte) (*catalogv1.GroupConfigs, *Refusal) {
+	all, seen := &catalogv1.GroupConfigs{}, map[string]bool{}
+	switch {
+	case len(data) == 0:
+		return nil, nil
+	case len(data) > maxGroupConfigBytes:
+		return nil, refuse(ErrInvalid, "settings of groups of %d bytes, at most %d are kept: select groups by patterns",
+			len(data), maxGroupConfigBytes)
+	case proto.Unmarshal(data, all) != nil:
+		return nil, refuse(ErrInvalid, "the settings of groups can't be decoded")
+	}
+	for _, c := range all.Configs {
+		if c.GetName() == "" || seen[c.Name] {
+			return nil, refuse(ErrInvalid, "Group %s: each document needs a name of its own", quote(c.GetName()))
+		}
+		seen[c.Name] = true
+		if err := validateGroupConfig(c); err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+func validateGroupConfig(c *catalogv1.GroupConfig) *Refusal {
+	if err := validateText(c.Name, c.DisplayName); err != nil {
+		return err
+	}
+	if err := validatePatterns("Group "+quote(c.Name), c.Groups); err != nil {
+		return err
+	}
+	v := c.GetValues()
+	return validateSettings(&catalogv1.GroupSettings{
+		Labels:    v.GetLabels(),
+		Subscribe: &catalogv1.Subscription{Repositories: v.GetRepositories().GetPatterns(), Exclude: v.GetExclude().GetPatterns()},
+		Drift:     &catalogv1.DriftSettings{Changed: v.GetDriftChanged(), Deleted: v.GetDriftDeleted()},
+	})
+}
