@@ -141,6 +141,10 @@ var Methods = map[string]Method{
 	adminService + "SetPolicies":    {Agents: Members, Verb: Administer},
 	adminService + "SetPlan":        {Agents: Members, Verb: Administer}, // others rely on its gates
 	adminService + "SetAccess":      {Agents: Members, Verb: Administer},
+
+	adminService + "CheckSettings":   {Agents: Members, Verb: View},
+	adminService + "GroupConfigs":    {Agents: Members, Verb: View},
+	adminService + "SetGroupConfigs": {Agents: Members, Verb: Administer},
 }
 
 // revokeVerb: a user may have roles everywhere, and an administrator may have revoked a site.

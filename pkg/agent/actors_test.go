@@ -341,6 +341,11 @@ func (f *actors) actsOnGroups() []act {
 			_, err := c.SetBudgets(ctx, &adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{{Name: "b"}}})
 			return err
 		}},
+		{method: "SetGroupConfigs", event: "GroupConfigsSet", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
+			_, err := c.SetGroupConfigs(ctx, &adminv1.SetGroupConfigsRequest{
+				Configs: &catalogv1.GroupConfigs{Configs: []*catalogv1.GroupConfig{{Name: "g"}}}})
+			return err
+		}},
 		{method: "OverrideRate", event: "GroupRateOverridden", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.OverrideRate(ctx, &adminv1.OverrideRateRequest{Group: "hq/gd",
 				Override: &catalogv1.RateOverride{Rate: -1, Until: timestamppb.New(time.Now().Add(time.Hour))}})

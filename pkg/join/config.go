@@ -17,6 +17,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/auth/origin"
 	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -336,20 +337,12 @@ func (s *Site) settings() (out []entry) {
 		}
 		out = append(out, entry{"publish", keys})
 	}
-	if sub := in.GetSubscribe(); sub != nil {
-		keys := []entry{list("repositories", sub.GetRepositories()), list("exclude", sub.GetExclude()), {"keep", sub.GetKeep()}}
-		if f := sub.GetTags(); f != nil {
-			tags := config.Tags{Include: f.GetInclude(), Exclude: f.GetExclude()}
-			for _, r := range f.GetRules() {
-				tags.Rules = append(tags.Rules, config.TagRule{Repositories: r.GetRepositories(), Include: r.GetInclude(),
-					Exclude: r.GetExclude()})
-			}
-			keys = append(keys, entry{"tags", tags})
-		}
-		out = append(out, entry{"subscribe", keys})
+	own := groupconfig.SpecOf(groupconfig.Own(in)) // a key that has its default is left to headquarters
+	if own.Subscribe != nil {
+		out = append(out, entry{"subscribe", own.Subscribe})
 	}
-	if d := in.GetDrift(); d != nil {
-		out = append(out, entry{"drift", []entry{{"changed", d.GetChanged()}, {"deleted", d.GetDeleted()}}})
+	if own.Drift != nil {
+		out = append(out, entry{"drift", own.Drift})
 	}
 	holds := []entry{{"staged", "private"}}
 	if d := in.GetHoldTime(); d != nil {

@@ -148,6 +148,9 @@ func (v value) head(kind string) (name string, spec value, ok bool) {
 		case got == "Release" && kind != got:
 			k.fail("is Release, but this command expects another kind; use it with fanoutctl release apply -f")
 			return "", value{}, false
+		case got == "Group" && kind != got:
+			k.fail("is Group, but this command expects another kind; use it with fanoutctl apply -f")
+			return "", value{}, false
 		case got == "Budget" && kind != got:
 			k.fail("is Budget, but this command expects another kind; use it with fanoutctl budget apply -f")
 			return "", value{}, false

@@ -113,6 +113,7 @@ export const fixes = [
   ["when all is as you want it, take the repositories over with 'fanoutctl harbor cutover'", "一切符合预期后，用 fanoutctl harbor cutover 接管这些仓库"],
   ["to deliver it again, push it, or run fanoutctl undo %s", "如需再次分发，请重新推送，或运行 fanoutctl undo {0}"],
   ["correct subscribe.tags and subscribe.keep at all members and restart them, or allow the change with fanoutctl deletions allow --group %s; until then the earlier values apply", "在所有成员上更正 subscribe.tags 和 subscribe.keep 并重启代理，或用 fanoutctl deletions allow --group {0} 允许该改动；在此之前沿用原来的值"],
+  ["correct the Group documents and apply them again, or allow the change with fanoutctl apply --allow-removals or with fanoutctl deletions allow --group %s; until then the earlier values apply", "请修正 Group 文档并重新应用，或用 fanoutctl apply --allow-removals 或 fanoutctl deletions allow --group {0} 批准此变更；在此之前仍使用原来的值"],
   ["to get it back there, run fanoutctl deletions restore %s", "如需在该处恢复，请运行 fanoutctl deletions restore {0}"],
   ["run fanoutctl deletions restore %s to get it back, or fanoutctl deletions allow %s to delete it everywhere", "运行 fanoutctl deletions restore {0} 恢复它，或运行 fanoutctl deletions allow {1} 在各处删除它"],
   // rollouts

@@ -27,6 +27,7 @@ const zh = {
   "Frozen": "已冻结",
   "GivenBack": "已交还 Harbor 复制",
   "GroupBack": "组已恢复连接",
+  "GroupConfigsSet": "已更新组配置",
   "GroupForgotten": "组已遗忘",
   "GroupFrozen": "组已冻结",
   "GroupLost": "组失去连接",

@@ -185,6 +185,7 @@ const zh = [
   ["the changed subscription waits for approval, because it would remove the live release %s", "订阅的改动等待批准，因为它会删除正在使用的发布 {0}"],
   ["the changed subscription waits for approval, because it selects more tags, and subscribe.keep may then remove the live release %s", "订阅的改动等待批准，因为它选中了更多标签，subscribe.keep 可能因此删除正在使用的发布 {0}"],
   ["the changed subscription waits for approval, because it would remove all tags of repositories such as %s", "订阅的改动等待批准，因为它会删除 {0} 等仓库的全部标签"],
+  ["the changed subscription waits for approval, because it would remove %s tags, which is more than half of all", "订阅的改动等待批准，因为它会删除 {0} 个标签，超过总数的一半"],
   ["deletions here that wait for approval: %s; see 'fanoutctl deletions list' and publish.deleteLimit", "此处等待裁定的删除：{0} 个；见 fanoutctl deletions list 和 publish.deleteLimit"],
   ["the agent has just started, and reads the log of its group", "代理刚启动，正在读取组的日志"],
   ["refs to deliver: %s", "待传送的引用：{0} 个"],

@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -41,7 +42,7 @@ func Check(cfg *config.Config, anyTime bool) error {
 // Warnings returns the settings with which an agent starts, but does not work as the file intends.
 func Warnings(cfg *config.Config) []config.Warning {
 	warnings := cfg.Warnings()
-	if err := catalog.ValidateSettings(settings(cfg)); err != nil {
+	if err := catalog.ValidateSettings(desired.Settings(cfg)); err != nil {
 		warnings = append(warnings, config.Warning{Fix: "correct that key", Problem: fmt.Sprintf(
 			"the group will not take labels, subscribe, publish and drift from this file: %v", err)})
 	}

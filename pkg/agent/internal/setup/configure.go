@@ -18,7 +18,7 @@ func ConfiguredTree(c *config.Config) tree.Config {
 		Site: c.Site, Group: c.Group, DataDir: c.DataDir,
 		RaftListen: c.Raft.Listen, RaftAdvertise: c.Raft.Advertise, Members: c.Raft.Members,
 		FabricAdvertise: c.Fabric.Advertise, Parents: c.Fabric.Parents, FallbackParents: c.Fabric.FallbackParents,
-		RegistryType: c.Registry.Type, Shared: desired.SharedStorage(c), Settings: settings(c),
+		RegistryType: c.Registry.Type, Shared: desired.SharedStorage(c), Settings: desired.Settings(c),
 	}
 }
 

@@ -5,10 +5,8 @@ import (
 	"reflect"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -25,7 +23,7 @@ func NeedsRestart(active, cfg *config.Config) bool {
 // DifferentSetting returns the key in which this site's file differs from the group's active settings; empty:
 // none does.
 func DifferentSetting(cfg *config.Config, v *desired.View) string {
-	in, own := v.Catalog().Settings(), settings(cfg)
+	in, own := groupconfig.Configured(v.Catalog().Settings()), desired.Settings(cfg)
 	switch {
 	case in == nil:
 		return ""
@@ -56,28 +54,4 @@ func IgnoresTags(cfg *config.Config, v *desired.View) string {
 		}
 	}
 	return ""
-}
-
-// settings returns the group's settings as a configuration has them.
-func settings(c *config.Config) *catalogv1.GroupSettings {
-	s := &catalogv1.GroupSettings{
-		Labels: c.Labels,
-		Subscribe: &catalogv1.Subscription{
-			Repositories: c.Subscribe.Repositories, Exclude: c.Subscribe.Exclude, Keep: uint32(c.Subscribe.Keep),
-			Tags: c.Subscribe.Tags.Filter(),
-		},
-		Drift:    &catalogv1.DriftSettings{Changed: c.Drift.Changed, Deleted: c.Drift.Deleted},
-		Siblings: c.Fabric.Siblings,
-	}
-	if d := c.Holds.Duration; d > 0 && d != catalog.DefaultHoldTime {
-		s.HoldTime = durationpb.New(d)
-	}
-	if c.Headquarters() {
-		s.Publish = &catalogv1.PublishSettings{
-			Repositories: c.Publish.Repositories, Exclude: c.Publish.Exclude, Existing: c.Publish.Existing,
-			Deletes: c.Publish.Deletes, DeleteLimit: uint32(c.Publish.DeleteLimit), Copies: uint32(c.Publish.Copies),
-			Digests: c.Publish.Digests,
-		}
-	}
-	return s
 }

@@ -55,16 +55,15 @@ func (s *AccessHandlers) SetAccess(
 		adminv1.AdminServiceClient.SetAccess, s.setAccess)
 }
 
-func (s *AccessHandlers) setAccess(
-	ctx context.Context, req *adminv1.SetAccessRequest, actor string,
-) (*adminv1.SetAccessResponse, error) {
+// checkAccess refuses a table that has faults, or that would lock its author out.
+func (s *AccessHandlers) checkAccess(ctx context.Context, req *adminv1.SetAccessRequest, actor string) error {
 	next := req.GetAccess()
 	if found := faults.Patterns(next, s.Config.Group); len(found) > 0 {
-		return nil, status.Error(codes.InvalidArgument, faults.Join(found))
+		return status.Error(codes.InvalidArgument, faults.Join(found))
 	}
 	if !req.GetForce() {
 		if now := s.Node.Catalog().Access(); faults.GrantsOnly(next) != nil && !access.Open(now) {
-			return nil, status.Errorf(codes.FailedPrecondition, "the file has grants but no bindings, and it replaces the whole "+
+			return status.Errorf(codes.FailedPrecondition, "the file has grants but no bindings, and it replaces the whole "+
 				"table, so everybody with a user certificate would have every role; add the %s that 'fanoutctl access list' "+
 				"shows, or use --force", phrase.Count(len(now.GetBindings()), "binding"))
 		}
@@ -73,10 +72,20 @@ func (s *AccessHandlers) setAccess(
 			person = c.Person
 		}
 		if access.Check(next, person, access.Action{Verb: access.Administer, Group: s.Config.Group}) != nil {
-			return nil, status.Errorf(codes.FailedPrecondition, "%s would no longer be an admin, and could not change "+
+			return status.Errorf(codes.FailedPrecondition, "%s would no longer be an admin, and could not change "+
 				"this again; add {role: admin, users: [%s]}, or use --force", actor, actor)
 		}
 	}
+	return nil
+}
+
+func (s *AccessHandlers) setAccess(
+	ctx context.Context, req *adminv1.SetAccessRequest, actor string,
+) (*adminv1.SetAccessResponse, error) {
+	if err := s.checkAccess(ctx, req, actor); err != nil {
+		return nil, err
+	}
+	next := req.GetAccess()
 	s.Node.WaitForLevel(ctx, catalog.AccessLevel) // else the change is refused with the reason
 	for tries := 0; ; tries++ {
 		_, err := s.Node.ChangeOrReason(ctx, actor, catalog.AccessChanges(s.Node.Catalog().Access(), next)...)

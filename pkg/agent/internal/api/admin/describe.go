@@ -17,6 +17,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
@@ -198,6 +199,7 @@ func (s *StatusHandlers) describeGroup(d *adminv1.DescribeResponse, view tree.He
 			d.Demand, d.Keep, d.Parents, d.FallbackParents = h.GetDemand(), h.GetKeep(), h.GetParents(), h.GetFallbackParents()
 			d.KeepRule = h.GetKeepRule()
 			noteParents(d, h)
+			describeValues(d, h, s.Node.Catalog().GroupConfigs())
 		}
 	}
 	if d.GetName() == s.Config.Group {
@@ -208,6 +210,18 @@ func (s *StatusHandlers) describeGroup(d *adminv1.DescribeResponse, view tree.He
 			func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == d.GetName() })
 	})
 	s.noteHeadquarters(d)
+}
+
+// describeValues adds the settings that headquarters can set, each with its source.
+func describeValues(d *adminv1.DescribeResponse, h *treev1.GroupHealth, all *catalogv1.GroupConfigs) {
+	for _, v := range groupconfig.Values(h.GetOwn(), all, h.GetGroup()) {
+		if h.GetOwn() != nil {
+			d.Values = append(d.Values, &adminv1.GroupValue{Key: v.Key, Value: v.Text, Own: v.Own, Document: v.Document})
+		} else if v.Document != "" {
+			d.Notes = append(d.Notes, "it ignores the Group document "+v.Document+" until all of its agents are upgraded")
+			return
+		}
+	}
 }
 
 // noteParents explains why a group that must have parents has none in the answer.

@@ -16,6 +16,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
@@ -76,7 +77,7 @@ func (s *GroupHandlers) memberInfo(site string) *adminv1.MemberInfo {
 
 // addMemberResponse returns what a new member has to know.
 func (s *GroupHandlers) addMemberResponse(info *adminv1.MemberInfo) *adminv1.AddMemberResponse {
-	return &adminv1.AddMemberResponse{Member: info, Members: s.members(), Settings: s.Node.Catalog().Settings()}
+	return &adminv1.AddMemberResponse{Member: info, Members: s.members(), Settings: groupconfig.Configured(s.Node.Catalog().Settings())}
 }
 
 // RemoveMember implements adminv1.AdminServiceServer.

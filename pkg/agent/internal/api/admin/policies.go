@@ -39,13 +39,9 @@ func (s *CatalogHandlers) setPolicies(
 	ctx context.Context, req *adminv1.SetPoliciesRequest, actor string,
 ) (*adminv1.SetPoliciesResponse, error) {
 	for tries := 0; ; tries++ {
-		set, err := newPolicies(req, s.Node.Catalog().Policies())
+		set, err := s.checkPolicies(req)
 		if err != nil {
 			return nil, err
-		}
-		found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Faults.Policies())
-		if len(found) > 0 {
-			return nil, status.Error(codes.InvalidArgument, faults.Join(found))
 		}
 		err = s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}})
 		if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, keeper.ChangedWait(s.Env, tries)) {
@@ -60,6 +56,18 @@ func (s *CatalogHandlers) setPolicies(
 		return &adminv1.SetPoliciesResponse{Policies: snap.Policies(),
 			Warnings: faults.FabricOf(snap, s.Config.Group).Policies()}, nil
 	}
+}
+
+// checkPolicies returns the change for a request, unless that would bring a fault.
+func (s *CatalogHandlers) checkPolicies(req *adminv1.SetPoliciesRequest) (*catalogv1.SetPolicies, error) {
+	set, err := newPolicies(req, s.Node.Catalog().Policies())
+	if err != nil {
+		return nil, err
+	}
+	if found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Faults.Policies()); len(found) > 0 {
+		return nil, status.Error(codes.InvalidArgument, faults.Join(found))
+	}
+	return set, nil
 }
 
 // newPolicies returns the change that a request makes to the current policies.

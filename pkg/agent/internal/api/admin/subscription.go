@@ -92,7 +92,7 @@ func (s *CatalogHandlers) allowSubscription(
 			"an agent of headquarters", group)
 	case !s.Desired.HoldsSubscription(snap):
 		return nil, status.Errorf(codes.FailedPrecondition, "no change of the subscription waits at %s, the root of %s; "+
-			"change subscribe in the configuration of all members, and restart them", s.Config.Site, group)
+			"change subscribe with fanoutctl apply, or in the configuration of all members", s.Config.Site, group)
 	}
 	resp := &adminv1.AllowDeletionsResponse{Group: group}
 	for range s.Desired.WouldRemove(snap, catalog.Ref{}) {

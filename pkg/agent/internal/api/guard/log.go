@@ -153,6 +153,13 @@ func (g *Guard) subjects(req any) (out []string) {
 			out = append(out, b.GetName())
 		}
 		out = append(out, r.GetRemove()...)
+	case *adminv1.SetGroupConfigsRequest:
+		for _, c := range r.GetConfigs().GetConfigs() {
+			out = append(out, c.GetName())
+		}
+		if r.GetConfigs().GetAllowRemovals() {
+			out = slices.Insert(out, 0, "--allow-removals")
+		}
 	case *adminv1.SetPlanRequest:
 		if p, err := plan.Parse("plan", r.GetFile(), time.LoadLocation); err == nil {
 			out = append(out, p.Name)

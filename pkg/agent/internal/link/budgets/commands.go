@@ -43,13 +43,11 @@ func (c *Commands) Set(
 	}
 	defer c.setting.Unlock()
 	c.Node.WaitForLevel(ctx, catalog.LifecycleLevel) // else the change is refused with the reason
-	all, err := merge(c.Node.Catalog().Budgets(), req)
+	resp, err := c.Check(req)
 	if err != nil {
 		return nil, err
 	}
-	if err := check(all, req.GetBudgets(), c.Config.Group); err != nil {
-		return nil, status.Error(codes.InvalidArgument, err.Error())
-	}
+	all := resp.GetBudgets()
 	unchanged, err := c.Node.ChangeOrReason(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{SetBudgets: &catalogv1.SetBudgets{Budgets: all}}})
 	if err != nil {
@@ -57,6 +55,18 @@ func (c *Commands) Set(
 	}
 	if unchanged == "" {
 		c.Events.Normal("BudgetsSet", "", phrase.Count(len(all), "budget")+", by "+actor)
+	}
+	return resp, nil
+}
+
+// Check returns what Set would, and changes nothing.
+func (c *Commands) Check(req *adminv1.SetBudgetsRequest) (*adminv1.SetBudgetsResponse, error) {
+	all, err := merge(c.Node.Catalog().Budgets(), req)
+	if err != nil {
+		return nil, err
+	}
+	if err := check(all, req.GetBudgets(), c.Config.Group); err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	return &adminv1.SetBudgetsResponse{Budgets: all, Warnings: c.warnings(all)}, nil
 }

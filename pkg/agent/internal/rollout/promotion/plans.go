@@ -23,31 +23,9 @@ func (pl *Planner) SetPlan(
 	ctx context.Context, req *adminv1.SetPlanRequest, user string,
 ) (*adminv1.SetPlanResponse, error) {
 	pl.Node.WaitForLevel(ctx, catalog.PlanLevel) // else the change is refused with the reason
-	resp := &adminv1.SetPlanResponse{}
-	var changes []*catalogv1.SetPlan
-	if len(req.GetFile()) > 0 {
-		p, err := plan.Parse(cmp.Or(req.GetFileName(), "plan"), req.GetFile(), time.LoadLocation)
-		if err != nil {
-			return nil, status.Error(codes.InvalidArgument, err.Error())
-		}
-		resolved, warnings, err := plan.Resolve(p, pl.groups(pl.Node.Health()))
-		if err == nil {
-			err = rollout.AllowedChecks(pl.Config.Rollouts.Checks, pl.Node.Catalog().Level(), resolved)
-		}
-		if err != nil { // the groups or the configuration may follow
-			resp.Warnings = append(resp.Warnings, "promotions with this plan fail until this is fixed: "+
-				strings.ReplaceAll(err.Error(), "\n", "; "))
-		}
-		for _, w := range warnings {
-			resp.Warnings = append(resp.Warnings, w.String())
-		}
-		changes = append(changes, &catalogv1.SetPlan{Name: p.Name, File: req.GetFile()})
-	}
-	for _, name := range req.GetRemove() {
-		if pl.Node.Catalog().Plan(name) == nil {
-			return nil, noPlan(name)
-		}
-		changes = append(changes, &catalogv1.SetPlan{Name: name})
+	resp, changes, err := pl.CheckPlan(req)
+	if err != nil {
+		return nil, err
 	}
 	for _, c := range changes {
 		unchanged, err := pl.Node.ChangeOrReason(ctx, user, &catalogv1.Change{Kind: &catalogv1.Change_SetPlan{SetPlan: c}})
@@ -64,6 +42,37 @@ func (pl *Planner) SetPlan(
 	}
 	resp.Plans = pl.Node.Catalog().Plans()
 	return resp, nil
+}
+
+// CheckPlan returns the warnings and the changes for a request, and changes nothing.
+func (pl *Planner) CheckPlan(req *adminv1.SetPlanRequest) (*adminv1.SetPlanResponse, []*catalogv1.SetPlan, error) {
+	resp := &adminv1.SetPlanResponse{}
+	var changes []*catalogv1.SetPlan
+	if len(req.GetFile()) > 0 {
+		p, err := plan.Parse(cmp.Or(req.GetFileName(), "plan"), req.GetFile(), time.LoadLocation)
+		if err != nil {
+			return nil, nil, status.Error(codes.InvalidArgument, err.Error())
+		}
+		resolved, warnings, err := plan.Resolve(p, pl.groups(pl.Node.Health()))
+		if err == nil {
+			err = rollout.AllowedChecks(pl.Config.Rollouts.Checks, pl.Node.Catalog().Level(), resolved)
+		}
+		if err != nil { // the groups or the configuration may follow
+			resp.Warnings = append(resp.Warnings, "promotions with this plan fail until this is fixed: "+
+				strings.ReplaceAll(err.Error(), "\n", "; "))
+		}
+		for _, w := range warnings {
+			resp.Warnings = append(resp.Warnings, w.String())
+		}
+		changes = append(changes, &catalogv1.SetPlan{Name: p.Name, File: req.GetFile()})
+	}
+	for _, name := range req.GetRemove() {
+		if pl.Node.Catalog().Plan(name) == nil {
+			return nil, nil, noPlan(name)
+		}
+		changes = append(changes, &catalogv1.SetPlan{Name: name})
+	}
+	return resp, changes, nil
 }
 
 func noPlan(name string) error {

@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -19,6 +20,8 @@ import (
 const (
 	// manyRepositories is the number of repositories that a change must not empty without an approval.
 	manyRepositories = 5
+	// manyTags is the number of tags from which a change by headquarters must not remove more than half of all.
+	manyTags = 10
 	// judgeEvery is the least time between two judgments of a change, since each may read the whole catalog.
 	judgeEvery = time.Minute
 )
@@ -31,6 +34,10 @@ type Loss struct {
 	Perhaps bool
 	// Emptied are the first repositories that would lose all their tags. Then Live is not set.
 	Emptied []string
+	// Tags is the number of tags that would be removed, if that is the only reason.
+	Tags int
+	// Central means that headquarters has made the change.
+	Central bool
 }
 
 // judgment is the last answer to whether the change waits.
@@ -41,7 +48,7 @@ type judgment struct {
 	reason *Loss
 }
 
-// SubscriptionLoss returns why the subscription in this site's configuration waits for approval, or nil. The answer
+// SubscriptionLoss returns why the subscription that this site wants waits for approval, or nil. The answer
 // may be a minute old.
 func (v *View) SubscriptionLoss() *Loss { return v.judge(v.Catalog(), false) }
 
@@ -50,30 +57,62 @@ func (v *View) HoldsSubscription(snap *catalog.Snapshot) bool { return v.judge(s
 
 // judge returns why the change waits. With strict, only snap itself can show that it need not.
 func (v *View) judge(snap *catalog.Snapshot, strict bool) *Loss {
-	active, wanted := snap.Settings().GetSubscribe(), v.config.Subscribe
+	wanted := v.wanted(snap)
+	active, next := snap.Settings().GetSubscribe(), wanted.GetSubscribe()
 	if v.config.Headquarters() || active == nil ||
-		int(active.GetKeep()) == wanted.Keep && proto.Equal(active.GetTags(), wanted.Tags.Filter()) {
+		active.GetKeep() == next.GetKeep() && proto.Equal(active.GetTags(), next.GetTags()) ||
+		snap.GroupConfigs().GetAllowRemovals() && groupconfig.ByHeadquarters(wanted, snap.Settings()) {
 		return nil
 	}
 	j := &v.judgment
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	fresh := j.of != nil && j.of.Settings() == snap.Settings() && time.Since(j.at) < judgeEvery
+	fresh := j.of != nil && j.of.Settings() == snap.Settings() && j.of.GroupConfigs() == snap.GroupConfigs() &&
+		time.Since(j.at) < judgeEvery
 	if j.of != snap && (!fresh || strict && j.reason == nil) {
-		j.of, j.at, j.reason = snap, time.Now(), v.findLoss(snap)
+		j.of, j.at, j.reason = snap, time.Now(), v.change(snap).loss(snap)
 	}
 	return j.reason
 }
 
-// findLoss returns the first reason for which a person must approve the change, or nil.
-func (v *View) findLoss(snap *catalog.Snapshot) *Loss {
-	group, wanted := v.config.Group, v.config.Subscribe
-	before, after := v.keptBeforeAndAfter(snap)
-	// A partial catalog lacks the tags that a wider filter adds, and any of them may take the place of a live release.
-	blind := snap.Partial() != nil && wanted.Keep > 0 && !narrows(wanted.Tags.Filter(), snap.Partial().GetTags())
+// wanted returns the settings by this site's configuration and by headquarters.
+func (v *View) wanted(snap *catalog.Snapshot) *catalogv1.GroupSettings {
+	return groupconfig.Wanted(v.settings, snap, v.config.Group)
+}
+
+// keepChange is a change of the tags that a group keeps.
+type keepChange struct {
+	group         string
+	before, after *catalog.Newest
+	follows       func(repository string) bool // nil: the group follows all that the catalog has
+	central       bool                         // see Loss
+	// blind means that the catalog lacks the tags that a wider filter adds. Any of them may replace a live release.
+	blind bool
+}
+
+// change returns the change from the active settings to the wanted ones.
+func (v *View) change(snap *catalog.Snapshot) keepChange {
+	group, wanted := v.config.Group, v.wanted(snap)
+	keep, rule := wanted.GetSubscribe().GetKeep(), &catalogv1.KeepRule{Tags: wanted.GetSubscribe().GetTags()}
+	if rule.Tags == nil && snap.Level() < catalog.LifecycleLevel { // as in Snapshot.KeepRule
+		rule = nil
+	}
+	return keepChange{
+		group: group, central: groupconfig.ByHeadquarters(wanted, snap.Settings()),
+		before: snap.Newest(snap.Keep()).For(group).Under(snap.KeepRule()), after: snap.Newest(keep).For(group).Under(rule),
+		blind: snap.Partial() != nil && keep > 0 && !narrows(rule.GetTags(), snap.Partial().GetTags()),
+	}
+}
+
+// loss returns the first reason for which a person must approve the change, or nil.
+func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
+	group, before, after := c.group, c.before, c.after
 	var emptied []string
-	repositories := 0
+	repositories, tags, removed := 0, 0, 0
 	for repo := range snap.Repositories("**") {
+		if c.follows != nil && !c.follows(repo) {
+			continue
+		}
 		var shown []*catalogv1.Record
 		for record := range snap.Releases(repo) {
 			if catalog.ShownBy(record, group) != "" && before.Has(catalog.RefOf(record)) {
@@ -85,27 +124,32 @@ func (v *View) findLoss(snap *catalog.Snapshot) *Loss {
 		}
 		stays := func(record *catalogv1.Record) bool { return after.Has(catalog.RefOf(record)) }
 		for _, record := range liveTags(shown, group) {
-			if blind || !stays(record) {
-				return &Loss{Group: group, Live: catalog.RefOf(record), Perhaps: stays(record)}
+			if c.blind || !stays(record) {
+				return &Loss{Group: group, Central: c.central, Live: catalog.RefOf(record), Perhaps: stays(record)}
 			}
 		}
-		if repositories++; !slices.ContainsFunc(shown, stays) {
+		all := len(shown)
+		gone := len(slices.DeleteFunc(shown, stays))
+		if repositories, tags, removed = repositories+1, tags+all, removed+gone; gone == all {
 			if emptied = append(emptied, repo); len(emptied) == manyRepositories {
-				return &Loss{Group: group, Emptied: emptied}
+				return &Loss{Group: group, Central: c.central, Emptied: emptied}
 			}
 		}
 	}
 	if 2*len(emptied) > repositories { // in a small group, that is many
-		return &Loss{Group: group, Emptied: emptied}
+		return &Loss{Group: group, Central: c.central, Emptied: emptied}
+	}
+	if c.central && removed >= manyTags && 2*removed > tags {
+		return &Loss{Group: group, Central: true, Tags: removed}
 	}
 	return nil
 }
 
-// WouldRemove returns the records of the tags that the group shows, and would not show with the subscription in this
-// site's configuration. They are sorted, and begin after a ref.
+// WouldRemove returns the records of the tags that the group shows, and would not show with the subscription that
+// this site wants. They are sorted, and begin after a ref.
 func (v *View) WouldRemove(snap *catalog.Snapshot, last catalog.Ref) iter.Seq[*catalogv1.Record] {
 	return func(yield func(*catalogv1.Record) bool) {
-		before, after := v.keptBeforeAndAfter(snap)
+		c := v.change(snap)
 		for repo := range snap.Repositories("**") {
 			if repo < last.Repository {
 				continue
@@ -113,23 +157,12 @@ func (v *View) WouldRemove(snap *catalog.Snapshot, last catalog.Ref) iter.Seq[*c
 			for record := range snap.Repository(repo) {
 				ref := catalog.RefOf(record)
 				if ref.Compare(last) > 0 && !catalog.Tombstone(record) && catalog.ShownBy(record, v.config.Group) != "" &&
-					before.Has(ref) && !after.Has(ref) && !yield(record) {
+					c.before.Has(ref) && !c.after.Has(ref) && !yield(record) {
 					return
 				}
 			}
 		}
 	}
-}
-
-// keptBeforeAndAfter returns the tags that the group keeps by its settings, and by this site's configuration.
-func (v *View) keptBeforeAndAfter(snap *catalog.Snapshot) (before, after *catalog.Newest) {
-	group, wanted := v.config.Group, v.config.Subscribe
-	rule := &catalogv1.KeepRule{Tags: wanted.Tags.Filter()}
-	if rule.Tags == nil && snap.Level() < catalog.LifecycleLevel { // as in Snapshot.KeepRule
-		rule = nil
-	}
-	return snap.Newest(snap.Keep()).For(group).Under(snap.KeepRule()),
-		snap.Newest(uint32(wanted.Keep)).For(group).Under(rule) //nolint:gosec // the configuration was validated
 }
 
 // liveTags returns those records of a repository that the last rollout moved, and the moving tags of earlier ones.

@@ -31,6 +31,7 @@ type View struct {
 	Env *env.Env
 
 	config     *config.Config
+	settings   *catalogv1.GroupSettings // of config
 	shadow     shadow
 	missed     atomic.Pointer[map[catalog.Ref]*catalogv1.Record]
 	currents   byRepository[Current]
@@ -55,7 +56,7 @@ func New(cfg *config.Config, snapshot func() *catalog.Snapshot) (*View, error) {
 	if err != nil {
 		return nil, fmt.Errorf("subscribe.platforms: %w", err)
 	}
-	return &View{Catalog: snapshot, Platforms: platforms, Few: 1000, config: cfg}, nil
+	return &View{Catalog: snapshot, Platforms: platforms, Few: 1000, config: cfg, settings: Settings(cfg)}, nil
 }
 
 // At returns a view of one snapshot, for questions about a group and those below it.

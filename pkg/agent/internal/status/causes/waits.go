@@ -283,12 +283,20 @@ func SubscriptionWaits(l *desired.Loss) *treev1.Trouble {
 	case len(l.Emptied) > 0:
 		summary = fmt.Sprintf("the changed subscription waits for approval, because it would remove all tags of "+
 			"repositories such as %s", strings.Join(l.Emptied, ", "))
+	case l.Tags > 0:
+		summary = fmt.Sprintf("the changed subscription waits for approval, because it would remove %d tags, which is "+
+			"more than half of all", l.Tags)
 	case l.Perhaps:
 		summary = fmt.Sprintf("the changed subscription waits for approval, because it selects more tags, and "+
 			"subscribe.keep may then remove the live release %s", l.Live)
 	default:
 		summary = fmt.Sprintf("the changed subscription waits for approval, because it would remove the live release %s",
 			l.Live)
+	}
+	if l.Central {
+		return New(CauseSubscription, summary, fmt.Sprintf("correct the Group documents and apply them again, or allow the "+
+			"change with fanoutctl apply --allow-removals or with fanoutctl deletions allow --group %s; until then the "+
+			"earlier values apply", l.Group))
 	}
 	return New(CauseSubscription, summary, fmt.Sprintf("correct subscribe.tags and subscribe.keep at all members and "+
 		"restart them, or allow the change with fanoutctl deletions allow --group %s; until then the earlier values apply",

@@ -39,7 +39,11 @@ func (d *Doctor) checkTagRules(ctx context.Context) []Check {
 	var skipped int
 	projects, err := client.ProjectDetails(ctx)
 	if err == nil {
-		findings, err = tagrules.Examine(ctx, client, d.Config, projects, d.usage(&skipped))
+		cfg := *d.Config
+		if s := d.Node.Catalog().Settings(); s.GetOwn() != nil { // headquarters has set some of them
+			cfg.Subscribe.Keep, cfg.Drift.Deleted = int(s.GetSubscribe().GetKeep()), s.GetDrift().GetDeleted()
+		}
+		findings, err = tagrules.Examine(ctx, client, &cfg, projects, d.usage(&skipped))
 	}
 	var out []Check
 	var latent []string

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
@@ -26,6 +27,7 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 		AccessOpenSince: wording.Timestamp(o.Node.AccessOpenSince(o.Identity))}
 	view := o.Node.Health()
 	head := o.Node.Roster().Head
+	names := groupconfig.DisplayNames(o.Node.Catalog().GroupConfigs())
 	sites := map[string][]*treev1.SiteHealth{}
 	for _, h := range view.Sites {
 		sites[h.GetGroup()] = append(sites[h.GetGroup()], h)
@@ -39,7 +41,8 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 			g = proto.CloneOf(g)
 			g.State, g.Reason, g.Position = string(states.Degraded), t.GetNoRoot(), o.Node.Catalog().Position()
 		}
-		t.Groups = append(t.Groups, o.TreeGroup(g, sites[path], head))
+		out := o.TreeGroup(g, sites[path], head)
+		t.Groups, out.DisplayName = append(t.Groups, out), names[path]
 	}
 	o.addEstimates(t.GetGroups(), view.Groups)
 	setWorst(t.GetGroups())

@@ -1,0 +1,134 @@
+package plan
+
+import (
+	"math"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"go.yaml.in/yaml/v3"
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/tagfilter"
+)
+
+// maxDisplayName is the largest number of characters in a display name.
+const maxDisplayName = 64
+
+// ParseGroup reads a document of the kind Group. Errors have the same form as those of Parse.
+func ParseGroup(name string, data []byte) (*catalogv1.GroupConfig, error) {
+	src := &source{name: name}
+	c := &catalogv1.GroupConfig{}
+	if doc, ok := src.document(data, "write the settings of some groups", "give each document to fanoutctl apply"); ok {
+		var spec value
+		if c.Name, spec, ok = doc.head("Group"); ok {
+			readGroup(c, spec)
+		}
+	}
+	if err := src.err(); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+func readGroup(c *catalogv1.GroupConfig, spec value) {
+	o, ok := spec.object("groups", "displayName", "labels", "subscribe", "drift")
+	if !ok {
+		return
+	}
+	c.Groups = o.patterns("groups", "write paths or patterns such as [hq/guangdong, 'hq/*/*']", true)
+	if v, found := o.get("displayName"); found {
+		switch c.DisplayName, _ = v.text(); {
+		case len(c.Groups) > 1 || len(c.Groups) == 1 && isPattern(c.Groups[0]):
+			v.fail("is for a single group; write one path in groups, and a document for each name")
+		case utf8.RuneCountInString(c.DisplayName) > maxDisplayName || strings.ContainsFunc(c.DisplayName, unicode.IsControl):
+			v.fail("is not a short name; write one line of at most %d characters", maxDisplayName)
+		}
+	}
+	values := &catalogv1.GroupValues{}
+	if v, found := o.get("labels"); found {
+		values.Labels = v.labels()
+	}
+	if v, found := o.get("subscribe"); found {
+		readSubscribe(values, v)
+	}
+	if v, found := o.get("drift"); found {
+		drift, _ := v.object("changed", "deleted")
+		for key, to := range map[string]*string{"changed": &values.DriftChanged, "deleted": &values.DriftDeleted} {
+			if v, found := drift.get(key); found {
+				*to = v.oneOf("repair", "report", "accept")
+			}
+		}
+	}
+	if proto.Size(values) > 0 {
+		c.Values = values
+	}
+}
+
+func readSubscribe(to *catalogv1.GroupValues, subscribe value) {
+	o, _ := subscribe.object("repositories", "exclude", "keep", "tags", "platforms")
+	const fix = "write patterns such as ['shop/**']"
+	if _, found := o.get("repositories"); found {
+		to.Repositories = &catalogv1.Patterns{Patterns: o.patterns("repositories", fix, false)}
+	}
+	if v, found := o.get("exclude"); found {
+		if to.Exclude = new(catalogv1.Patterns); v.node.Kind != yaml.SequenceNode || len(v.node.Content) > 0 {
+			to.Exclude.Patterns = o.patterns("exclude", fix, false)
+		}
+	}
+	if v, found := o.get("keep"); found {
+		n, err := strconv.ParseUint(v.node.Value, 10, 32)
+		if err != nil || n > math.MaxInt32 || strconv.FormatUint(n, 10) != v.node.Value {
+			v.fail("%s is not a number of images; write one such as 3, or 0 for all", v.shown())
+		}
+		to.Keep = proto.Uint32(uint32(n))
+	}
+	if v, found := o.get("tags"); found {
+		to.Tags = v.tagFilter()
+	}
+	if v, found := o.get("platforms"); found {
+		v.fail("belongs to a site, not to its group; set it in the configuration of each site")
+	}
+}
+
+func (v value) tagFilter() *catalogv1.TagFilter {
+	o, _ := v.object("include", "exclude", "rules")
+	f := &catalogv1.TagFilter{Include: o.tags("include"), Exclude: o.tags("exclude")}
+	if list, found := o.get("rules"); found {
+		const fix = "write rules such as - {repositories: ['shop/**'], include: ['v*']}"
+		items, _ := list.list(maxEntries, fix)
+		for _, item := range items {
+			if rule, ok := item.object("repositories", "include", "exclude"); ok {
+				f.Rules = append(f.Rules, &catalogv1.TagRule{
+					Repositories: rule.patterns("repositories", fix, true), Include: rule.tags("include"), Exclude: rule.tags("exclude"),
+				})
+			}
+		}
+	}
+	if size := proto.Size(f); size > tagfilter.MaxBytes {
+		v.fail("has %d bytes, and at most %d fit; write fewer and wider patterns", size, tagfilter.MaxBytes)
+	}
+	return f
+}
+
+// tags returns the patterns and version ranges below a key.
+func (o object) tags(key string) (valid []string) {
+	v, found := o.get(key)
+	if !found {
+		return nil
+	}
+	for _, item := range v.texts(maxEntries, "write patterns or ranges such as ['v*', '>=2.1']") {
+		if err := tagfilter.Check(item.node.Value); err != nil {
+			item.fail("%v", err)
+		} else {
+			valid = append(valid, item.node.Value)
+		}
+	}
+	if err := tagfilter.CheckTogether(valid); err != nil {
+		v.fail("%v", err)
+	}
+	return valid
+}
