@@ -61,7 +61,7 @@ see "fanoutctl events". The command needs the role operator.`,
 
 // past parses an RFC 3339 time or a duration before now.
 func past(text string, now time.Time) (time.Time, error) {
-	if d, err := time.ParseDuration(text); err == nil && d >= 0 {
+	if d, err := parseDuration(text); err == nil && d >= 0 {
 		return now.Add(-d), nil
 	}
 	at, err := time.Parse(time.RFC3339, text)

@@ -151,7 +151,7 @@ unreachable.`,
 		},
 	}
 	cmd.Flags().StringVar(&rate, "rate", "", "rate such as 10Mbps, 0 to stop content, or unlimited")
-	cmd.Flags().DurationVar(&lasts, "for", 0, "how long the rate applies, such as 2h")
+	durationFlag(cmd.Flags(), &lasts, "for", "how long the rate applies, such as 2h")
 	cmd.Flags().StringVar(&reason, "reason", "", "reason for the override")
 	cmd.Flags().BoolVar(&end, "end", false, "end the override, so that the budget applies again")
 	return cmd

@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"net"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -146,15 +144,7 @@ func (d *days) String() string {
 }
 
 func (d *days) Set(s string) error {
-	if n, ok := strings.CutSuffix(s, "d"); ok {
-		count, err := strconv.ParseUint(n, 10, 16)
-		if err != nil || count == 0 || count > 36500 {
-			return fmt.Errorf("%q is not a valid number of days, such as 90d", s)
-		}
-		*d = days(time.Duration(count) * 24 * time.Hour)
-		return nil
-	}
-	v, err := time.ParseDuration(s)
+	v, err := parseDuration(s)
 	if err != nil || v <= 0 {
 		return fmt.Errorf("%q is not a valid duration, such as 90d or 12h", s)
 	}

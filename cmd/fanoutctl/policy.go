@@ -152,7 +152,7 @@ Run the command at an agent of GROUP or of a group above it, such as headquarter
 
 // moment parses an RFC 3339 time or a duration from now.
 func moment(text string, now time.Time) (time.Time, error) {
-	if d, err := time.ParseDuration(text); err == nil {
+	if d, err := parseDuration(text); err == nil {
 		if d <= 0 {
 			return time.Time{}, wrongUsage(fmt.Sprintf("--until %s is in the past", text), "")
 		}

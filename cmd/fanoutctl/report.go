@@ -28,12 +28,12 @@ same document as that of "fanoutctl rollout show".`,
 		Annotations:       map[string]string{moreFormats: "md html"},
 		ValidArgsFunction: a.completeRollouts(func(*catalogv1.Rollout) bool { return true }, false),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := rollouts(ctx, c, args[0])
+			return a.talkAbout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
+				r, err := rollouts(ctx, c, id)
 				if err != nil {
 					return err
 				}
-				doc, err := oneRollout(r, args[0])
+				doc, err := oneRollout(r, id)
 				if err != nil {
 					return err
 				}

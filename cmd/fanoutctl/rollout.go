@@ -24,9 +24,12 @@ func (a *app) rolloutCommand() *cobra.Command {
 		Short: "Show and control rollouts",
 		Long: `A rollout is a promotion in progress. It follows its plan; use these commands to watch it, and to
 pause, abort or roll it back. docs/rollouts.md describes the phases of a rollout and how to handle
-problems.`,
+problems.
+
+In place of an ID, you can write its first three or more characters, or a ref such as prod/web:live.
+A ref stands for its newest rollout.`,
 		Example: `  fanoutctl rollout list
-  fanoutctl rollout watch 7f3a9c
+  fanoutctl rollout watch prod/web:live
   fanoutctl rollout rollback 7f3a9c --reason "login is slow"`,
 	}, a.rolloutListCommand(), a.rolloutShowCommand(), a.rolloutWatchCommand(), a.rolloutReportCommand())
 	for _, verb := range steering {
@@ -38,8 +41,9 @@ problems.`,
 func (a *app) rolloutListCommand() *cobra.Command {
 	archived := false
 	cmd := &cobra.Command{
-		Use:   "list",
-		Short: "List rollouts, newest first",
+		Use:     "list",
+		Aliases: []string{"ls", "history"},
+		Short:   "List rollouts, newest first",
 		Long: `List the active rollouts and the latest completed ones, newest first; with --all also those that
 ended up to a year ago.`,
 		Example: `  fanoutctl rollout list
@@ -93,7 +97,8 @@ func oneRollout(r *adminv1.RolloutsResponse, id string) (view.Rollout, error) {
 			return doc, nil
 		}
 	}
-	return view.Rollout{}, &advice.Problem{What: "rollout " + screen.Clean(id) + " does not exist", Hint: "To list the rollouts, run: fanoutctl rollout list"}
+	return view.Rollout{}, &advice.Problem{What: "rollout " + screen.Clean(id) + " does not exist", Err: errNoRollout,
+		Hint: "To list the rollouts, run: fanoutctl rollout list"}
 }
 
 func (a *app) rolloutShowCommand() *cobra.Command {
@@ -111,12 +116,12 @@ The JSON and YAML output also has every group, the history (steps), and the deli
 		Args:              args(1, 1, "the ID of a rollout"),
 		ValidArgsFunction: a.completeRollouts(func(*catalogv1.Rollout) bool { return true }, false),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := rollouts(ctx, c, args[0])
+			return a.talkAbout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
+				r, err := rollouts(ctx, c, id)
 				if err != nil {
 					return err
 				}
-				doc, err := oneRollout(r, args[0])
+				doc, err := oneRollout(r, id)
 				if err != nil {
 					return err
 				}
@@ -128,8 +133,9 @@ The JSON and YAML output also has every group, the history (steps), and the deli
 
 func (a *app) rolloutWatchCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "watch ID",
-		Short: "Watch a rollout until it ends",
+		Use:     "watch ID",
+		Aliases: []string{"status"},
+		Short:   "Watch a rollout until it ends",
 		Long: `Show the progress of a rollout until it ends: on a terminal as a table that is updated, otherwise
 as one line, or one JSON document, for each change. The command continues when the agent restarts.
 Ctrl-C ends the command, not the rollout.
@@ -141,7 +147,9 @@ were offline, skipped or failed; 5 timed out (--timeout).`,
 		Args:              args(1, 1, "the ID of a rollout"),
 		ValidArgsFunction: a.completeRollouts(going, false),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.follow(ctx, c, args[0], watchAll) })
+			return a.talkAbout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
+				return a.follow(ctx, c, id, watchAll)
+			})
 		},
 	}
 }

@@ -64,22 +64,21 @@ type commandGroup struct {
 
 func (a *app) commands() []commandGroup {
 	return []commandGroup{
+		{dailyCommands, []*cobra.Command{
+			a.statusCommand(), a.treeCommand(), a.whereCommand(), a.whyCommand(),
+			a.publishCommand(), a.promoteCommand(), a.rolloutCommand(), a.applyCommand(), a.getCommand(),
+		}},
 		{"Release Commands:", []*cobra.Command{
-			a.publishCommand(), a.unpublishCommand(), a.undoCommand(),
-			a.promoteCommand(), a.releaseCommand(), a.rolloutCommand(), a.planCommand(), a.policyCommand(), a.freezeCommand(), a.thawCommand(),
-			a.budgetCommand(),
+			a.unpublishCommand(), a.undoCommand(), a.releaseCommand(), a.planCommand(), a.policyCommand(), a.freezeCommand(), a.thawCommand(),
 		}},
-		{"Status Commands:", []*cobra.Command{
-			a.treeCommand(), a.whereCommand(), a.whyCommand(), a.describeCommand(), a.topCommand(),
-			a.linksCommand(), a.imagesCommand(), a.eventsCommand(),
-		}},
+		{"Status Commands:", []*cobra.Command{a.describeCommand(), a.topCommand(), a.linksCommand(), a.imagesCommand(), a.eventsCommand()}},
 		{"Troubleshooting Commands:", []*cobra.Command{
 			a.doctorCommand(), a.verifyCommand(), a.diffCommand(), a.shadowCommand(), a.conflictsCommand(), a.deletionsCommand(),
 		}},
 		{"Administration Commands:", []*cobra.Command{
 			a.initCommand(), a.memberCommand(), a.groupCommand(), a.backupCommand(), a.catalogCommand(), a.epochCommand(),
 			a.accessCommand(), a.auditCommand(), a.tokenCommand(), a.caCommand(), a.trustCommand(), a.harborCommand(), a.seedCommand(),
-			a.mirrorCommand(), a.clockCommand(),
+			a.mirrorCommand(), a.clockCommand(), a.budgetCommand(),
 		}},
 	}
 }
@@ -112,8 +111,8 @@ With --tls-ca alone, you log in instead of showing a certificate: see "fanoutctl
 
 Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only, 4 sites differ,
 5 timeout, 130 interrupted.`,
-		Example: `  fanoutctl publish team/app:1.4 --wait
-  fanoutctl tree --watch
+		Example: `  fanoutctl status
+  fanoutctl publish team/app:1.4 --wait
   fanoutctl where team/app:1.4 -o json`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
@@ -140,7 +139,7 @@ Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only, 4
 	f.StringVar(&a.flags.server, "server", "", "address of the agent: HOST:PORT or unix:PATH ($FANOUT_SERVER)")
 	f.StringVar(&a.flags.context, "context", "", "context to use instead of the current one")
 	f.StringVarP(&a.flags.output, "output", "o", "table", "output format: table, json or yaml")
-	f.DurationVar(&a.flags.timeout, "timeout", 0, "time limit for the command, such as 30s; 0 means no limit")
+	durationFlag(f, &a.flags.timeout, "timeout", "time limit for the command, such as 30s; 0 means no limit")
 	f.StringVar(&a.flags.tls.Cert, "tls-cert", "", "file with your certificate ($FANOUT_TLS_CERT)")
 	f.StringVar(&a.flags.tls.Key, "tls-key", "", "file with the private key of your certificate ($FANOUT_TLS_KEY)")
 	f.StringVar(&a.flags.tls.CA, "tls-ca", "", "file with the certificate authority of the fabric ($FANOUT_TLS_CA)")
@@ -157,6 +156,7 @@ Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only, 4
 	root.AddCommand(a.otherCommands()...)
 	root.InitDefaultCompletionCmd()
 	describeCompletion(root)
+	setRootHelp(root)
 	completePaths(root)
 	readDecimals(root)
 	a.noteStart(root)
@@ -234,7 +234,9 @@ func noArgs(cmd *cobra.Command, args []string) error {
 	if cmd.HasAvailableSubCommands() {
 		cmd.SuggestionsMinimumDistance = 2
 		text := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
-		if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
+		if other := habits[args[0]]; other != "" && !cmd.HasParent() {
+			text += fmt.Sprintf("; did you mean %q?", other)
+		} else if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 			text += fmt.Sprintf("; did you mean %q?", near[0])
 		}
 		return errors.New(text)

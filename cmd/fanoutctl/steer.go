@@ -95,7 +95,6 @@ func (a *app) steerCommand(s steer) *cobra.Command {
 		Args:              args(n, n, what),
 		ValidArgsFunction: a.completeRollouts(s.which, s.group),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req.Id = args[0]
 			if s.group {
 				req.Group = args[1]
 			}
@@ -108,8 +107,8 @@ func (a *app) steerCommand(s steer) *cobra.Command {
 			if s.asks != "" && !yes && !a.asks {
 				return wrongUsage("confirmation is required, but this is not a terminal", "To "+strings.Replace(s.verb, "rollback", "roll back", 1)+" without confirmation, use --yes.")
 			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				if s.asks != "" && !yes {
+			return a.talkAbout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
+				if req.Id = id; s.asks != "" && !yes {
 					if err := a.confirmSteer(ctx, c, s, req.GetId()); err != nil {
 						return err
 					}
@@ -125,6 +124,7 @@ func (a *app) steerCommand(s steer) *cobra.Command {
 		a.completeFlag(cmd, "past", fixedCompletion(s.past...))
 	}
 	if s.verb == catalog.SteerRollback {
+		cmd.Aliases = []string{"undo"}
 		cmd.Flags().BoolVar(&frozen, "frozen", false, "also roll back groups that are frozen; needs the role operator, too")
 		cmd.Flags().BoolVar(&wait, "wait", false, "return when the rollback has ended")
 	}

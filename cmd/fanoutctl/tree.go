@@ -22,7 +22,8 @@ func (a *app) treeCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "tree [GROUP]",
 		Short: "Show groups and sites: state, lag, rate and last contact",
-		Long: `Show all groups that the agent knows and their sites, or only GROUP and the groups below it.
+		Long: `Show all groups that the agent knows and their sites, or only GROUP and the groups below it. If you
+may view only your own region, that is the default.
 
 States: synced, syncing, behind, degraded, conflict, unreachable, witness, unknown. A healthy
 group above an unhealthy one shows both: "synced, below: unreachable".
@@ -60,7 +61,7 @@ this agent knows itself, and the exit code is 1.`,
 			}
 			noted := false
 			return a.stream(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(texter) error) error {
-				return client.Each(ctx, limit(watch), c.Tree, req, func(r *adminv1.TreeResponse) error {
+				each := func(r *adminv1.TreeResponse) error {
 					shown.Tree = view.TreeOf(r)
 					if top := shown.Groups; !noted && len(top) > 0 && strings.HasPrefix(top[0].Group, req.GetGroup()+"/") {
 						noted = true
@@ -68,7 +69,8 @@ this agent knows itself, and the exit code is 1.`,
 							"connect to an agent of %[2]s.\n", screen.Clean(top[0].Group), screen.Clean(req.GetGroup()))
 					}
 					return errors.Join(show(shown), partly(watch, r.GetNoRoot()))
-				})
+				}
+				return inRegion(ctx, c, &req.Group, func() error { return client.Each(ctx, limit(watch), c.Tree, req, each) })
 			})
 		},
 	}

@@ -19,16 +19,18 @@ func (r Rate) BytesPerSecond() int64 { return int64(r) / 8 }
 // Size is a number of bytes.
 type Size int64
 
-var quantity = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)\s*([A-Za-z]*)$`)
+var quantity = regexp.MustCompile(`^([0-9]+(?:\.[0-9]+)?)\s*([A-Za-z/]*)$`)
 
-var rateUnits = map[string]float64{"bps": 1, "kbps": 1e3, "mbps": 1e6, "gbps": 1e9}
+var rateUnits = map[string]float64{
+	"bps": 1, "kbps": 1e3, "mbps": 1e6, "gbps": 1e9, "bit/s": 1, "kbit/s": 1e3, "mbit/s": 1e6, "gbit/s": 1e9,
+}
 
 var sizeUnits = map[string]float64{
 	"": 1, "b": 1, "kb": 1e3, "mb": 1e6, "gb": 1e9, "tb": 1e12, "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30, "tib": 1 << 40,
 }
 
-// ParseRate reads "unlimited", or a number with bps, kbps, Mbps or Gbps (powers of 1000, bits). It refuses a unit
-// with a capital B, which stands for bytes.
+// ParseRate reads "unlimited", or a number with bps, kbps, Mbps or Gbps (powers of 1000, bits), or likewise with
+// Mbit/s. It refuses a unit with a capital B, which stands for bytes.
 func ParseRate(s string) (Rate, error) {
 	r, err := parseBits(s)
 	if err == nil && inBytes(s) {
@@ -38,7 +40,7 @@ func ParseRate(s string) (Rate, error) {
 }
 
 // inBytes reports whether a valid rate has a unit such as MBps.
-func inBytes(s string) bool { return strings.Contains(s, "B") }
+func inBytes(s string) bool { return strings.Contains(s, "B") && !strings.Contains(s, "/") }
 
 // bytesError is the error for a rate in bytes that was read as a rate in bits.
 func bytesError(s string, read Rate) error {

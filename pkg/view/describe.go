@@ -40,6 +40,18 @@ type Describe struct {
 	// ImageBytes is the size of the whole image, counting each blob once.
 	ImageBytes int64    `json:"imageBytes,omitempty"`
 	Platforms  []string `json:"platforms,omitempty"`
+	// Settings are those of a group that headquarters can set.
+	Settings []GroupSetting `json:"settings,omitempty"`
+}
+
+// GroupSetting is one key of a group's settings.
+type GroupSetting struct {
+	Key   string `json:"key"`
+	Value string `json:"value"`
+	// Own means that the value is from the group's configuration.
+	Own bool `json:"own"`
+	// Document names the Group document that sets the key. With Own, the group overrides it.
+	Document string `json:"document,omitempty"`
 }
 
 // Subscriptions are what a group and the groups below it subscribe to: any of AnyOf, or everything.
@@ -108,6 +120,9 @@ func DescribeOf(r *adminv1.DescribeResponse) Describe {
 		d.Subscription = subscriptionsOf(r.GetDemand(), r.GetKeep(), r.GetKeepRule())
 		parents, fallbacks := append([]string{}, r.GetParents()...), append([]string{}, r.GetFallbackParents()...)
 		d.Parents, d.FallbackParents, d.Children = &parents, &fallbacks, groups(r.GetChildren())
+		for _, v := range r.GetValues() {
+			d.Settings = append(d.Settings, GroupSetting{v.GetKey(), v.GetValue(), v.GetOwn(), v.GetDocument()})
+		}
 	case "site":
 		pending := PendingOf(r.GetPending()).Refs
 		d.Pending, d.PendingTotal = &pending, r.GetPending().GetRefsTotal()

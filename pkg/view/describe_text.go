@@ -85,6 +85,7 @@ func (b *described) writeState(state, reason string, revision, lag uint64, secon
 
 func (d Describe) writeGroup(b *described) {
 	g := d.Group
+	b.line("Display name", g.DisplayName)
 	b.writeState(g.State, g.Reason, g.Revision, g.Lag, g.LagSeconds)
 	if g.Worst != "" && g.Worst != g.State && g.WorstAt != g.Group {
 		b.line("Worst below", g.Worst+" at "+g.WorstAt)
@@ -126,6 +127,7 @@ func (d Describe) writeGroup(b *described) {
 	if f := g.Freeze; f != nil {
 		b.line("Frozen", fmt.Sprintf("until %s by %s: %s", stamp(f.Until), f.By, f.Reason))
 	}
+	d.writeSettings(b)
 	if len(d.Servers) > 0 {
 		votes, rows := 0, make([][]cell, 0, len(d.Servers))
 		for _, m := range d.Servers {
@@ -141,6 +143,25 @@ func (d Describe) writeGroup(b *described) {
 	d.writeTransfers(b)
 	if d.Children != nil && len(*d.Children) > 0 {
 		b.part("Attached groups", Picture{Tree: Tree{AsOf: d.AsOf, Groups: *d.Children}}.table(b.s))
+	}
+}
+
+func (d Describe) writeSettings(b *described) {
+	var rows [][]cell
+	for _, s := range d.Settings {
+		from := "default"
+		switch {
+		case s.Own && s.Document != "":
+			from = "own file, overrides Group " + s.Document
+		case s.Own:
+			from = "own file"
+		case s.Document != "":
+			from = "Group " + s.Document
+		}
+		rows = append(rows, []cell{plain(s.Key), plain(s.Value), plain(from)})
+	}
+	if rows != nil {
+		b.part("Settings", table(b.s, []string{"KEY", "VALUE", "FROM"}, rows))
 	}
 }
 

@@ -64,6 +64,8 @@ type Group struct {
 	DetachedSince *time.Time `json:"detachedSince,omitempty"`
 	// Answers means that the group's root responds. The group can still be unreachable because of a member.
 	Answers bool `json:"answers"`
+	// DisplayName is how people call the group, if headquarters has given it a name.
+	DisplayName string `json:"displayName,omitempty"`
 }
 
 // GroupFreeze is the active freeze of a Group.
@@ -407,7 +409,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 			Labels: g.GetLabels(), LastContact: moment(g.GetLastContact()), Members: []Member{},
 			Worst: g.GetWorst(), WorstAt: g.GetWorstAt(), BytesLeft: g.GetBytesLeft(),
 			EtaSeconds: finite(g.GetEtaSeconds()), DetachedSince: moment(g.GetDetachedSince()),
-			Answers: g.GetAnswers(),
+			Answers: g.GetAnswers(), DisplayName: g.GetDisplayName(),
 		}
 		if doc.Labels == nil {
 			doc.Labels = map[string]string{}

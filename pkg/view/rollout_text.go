@@ -54,17 +54,7 @@ func (d Rollouts) Text(s Style) string {
 	}
 	rows := make([][]cell, 0, len(d.Rollouts))
 	for _, r := range d.Rollouts {
-		refs, all := "", slices.Concat(r.Refs, r.Unchanged)
-		if len(all) > 0 {
-			refs = all[0].Ref
-		}
-		if n := len(all); n > 1 {
-			refs += fmt.Sprintf(" +%d", n-1)
-		}
-		if r.Release != nil {
-			refs = r.Release.String() + ": " + refs
-		}
-		rows = append(rows, []cell{plain(r.ID), phase(r.Phase), plain(r.place()), plain(ago(d.AsOf, r.Started)), plain(refs)})
+		rows = append(rows, []cell{plain(r.ID), phase(r.Phase), plain(r.place()), plain(ago(d.AsOf, r.Started)), plain(r.title())})
 	}
 	return table(s, []string{"ROLLOUT", "PHASE", "WAVE", "STARTED", "REFS"}, rows)
 }
@@ -531,4 +521,22 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 		add("rollout %s: %s%s", r.ID, text, why(r.Reason))
 	}
 	return lines
+}
+
+// title names a rollout by its first ref, and by the version that it brings there.
+func (r RolloutSummary) title() (text string) {
+	all := slices.Concat(r.Refs, r.Unchanged)
+	if len(all) > 0 {
+		text = all[0].Ref
+		if source := all[0].Source; source != "" && source != text && r.Release == nil {
+			text += " (" + strings.TrimPrefix(source, text[:strings.LastIndex(text, ":")+1]) + ")"
+		}
+	}
+	if n := len(all); n > 1 {
+		text += fmt.Sprintf(" +%d", n-1)
+	}
+	if r.Release != nil {
+		text = r.Release.String() + ": " + text
+	}
+	return text
 }

@@ -33,7 +33,7 @@ func Of(budgets []*catalogv1.Budget, group string, labels map[string]string, ove
 }
 
 var (
-	zero    = regexp.MustCompile(`^0 ?([kMG]?bps)?$`)
+	zero    = regexp.MustCompile(`^0 ?([kMG]?(bps|bit/s))?$`)
 	inBytes = regexp.MustCompile(`^[0-9.]+ ?[kKMG]?Bps$`)
 )
 

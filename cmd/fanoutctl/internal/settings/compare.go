@@ -1,0 +1,93 @@
+package settings
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Merge returns what headquarters has after some files are applied. Their documents come first, in their order.
+// Others follow, unless prune is set. A kind that the files lack stays as it is.
+func Merge(stored, files Settings, prune bool) Settings {
+	next := Settings{
+		Budgets: merge(stored.Budgets, files.Budgets, prune), Policies: merge(stored.Policies, files.Policies, prune),
+		Plans: merge(stored.Plans, files.Plans, prune), Groups: merge(stored.Groups, files.Groups, prune), Access: files.Access,
+	}
+	if next.Access == nil {
+		next.Access = stored.Access
+	}
+	return next
+}
+
+func merge[T interface{ GetName() string }](stored, given []T, prune bool) []T {
+	all := slices.Clone(given)
+	for _, s := range stored {
+		if (!prune || len(given) == 0) && !slices.ContainsFunc(given, func(g T) bool { return g.GetName() == s.GetName() }) {
+			all = append(all, s)
+		}
+	}
+	return all
+}
+
+// Compare returns the changes from some settings to others, by kind.
+func Compare(from, to Settings) (changes []view.SettingChange) {
+	before, after := from.Documents(), to.Documents()
+	for _, kind := range Kinds {
+		other := func(d Document) bool { return d.Kind != kind }
+		old, next := slices.DeleteFunc(slices.Clone(before), other), slices.DeleteFunc(slices.Clone(after), other)
+		kept := slices.DeleteFunc(slices.Clone(old), func(d Document) bool { return indexOf(next, d) < 0 })
+		for i, d := range next {
+			c := view.SettingChange{Kind: kind, Name: d.Name, Action: view.SettingCreated, Lines: difference("", d.Text)}
+			if at := indexOf(old, d); at >= 0 {
+				if c.Action, c.Lines = view.SettingUnchanged, difference(old[at].Text, d.Text); old[at].Text != d.Text {
+					c.Action = view.SettingChanged
+				} else if kept[0].Name != d.Name && kind != KindPlan {
+					c.Action = view.SettingMoved
+				}
+				kept = slices.DeleteFunc(kept, func(k Document) bool { return k.Name == d.Name })
+			}
+			if kind != KindPlan && kind != KindAccess {
+				c.Position = i + 1
+			}
+			changes = append(changes, c)
+		}
+		for _, d := range old {
+			if indexOf(next, d) < 0 {
+				changes = append(changes, view.SettingChange{Kind: kind, Name: d.Name, Action: view.SettingDeleted, Lines: difference(d.Text, "")})
+			}
+		}
+	}
+	return changes
+}
+
+func indexOf(docs []Document, d Document) int {
+	return slices.IndexFunc(docs, func(other Document) bool { return other.Name == d.Name })
+}
+
+// difference returns the lines that only the old text has, after "-", and then those that only the new one has, after "+".
+// If the two have the same lines in another order, it returns all from the first that has moved.
+func difference(old, next string) []string {
+	a, b := slices.Collect(strings.Lines(old)), slices.Collect(strings.Lines(next))
+	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
+		a, b = a[1:], b[1:]
+	}
+	lines := append(only("- ", a, b), only("+ ", b, a)...)
+	if len(lines) == 0 {
+		lines = append(only("- ", a, nil), only("+ ", b, nil)...)
+	}
+	return lines
+}
+
+func only(sign string, lines, others []string) []string {
+	count, out := map[string]int{}, []string{}
+	for _, line := range others {
+		count[line]++
+	}
+	for _, line := range lines {
+		if count[line]--; count[line] < 0 {
+			out = append(out, sign+strings.TrimSuffix(line, "\n"))
+		}
+	}
+	return out
+}

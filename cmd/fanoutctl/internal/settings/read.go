@@ -1,0 +1,174 @@
+package settings
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/rules/budget"
+	"github.com/fanout-io/fanout/pkg/plan"
+)
+
+// maxFiles bounds the files of a directory, in case it is the wrong one.
+const maxFiles = 5000
+
+// Files returns the YAML files in a directory and below it, in the order of their names, without hidden ones. It returns
+// any other path as it is.
+func Files(path string) (files []string, err error) {
+	if info, err := os.Stat(path); path == "-" || err != nil || !info.IsDir() {
+		return []string{path}, nil // reading it reports the error
+	}
+	err = fs.WalkDir(os.DirFS(path), ".", func(name string, d fs.DirEntry, err error) error {
+		switch hidden := name != "." && err == nil && strings.HasPrefix(d.Name(), "."); {
+		case err != nil:
+			return fmt.Errorf("%s: %w", path, err)
+		case hidden && d.IsDir():
+			return fs.SkipDir
+		case len(files) == maxFiles:
+			return fmt.Errorf("%s has more than %d YAML files; check that this is the right directory", path, maxFiles)
+		case !hidden && !d.IsDir() && slices.Contains([]string{".yaml", ".yml"}, strings.ToLower(filepath.Ext(name))):
+			files = append(files, filepath.Join(path, name))
+		}
+		return nil
+	})
+	if err == nil && files == nil {
+		err = fmt.Errorf("%s has no files whose names end with .yaml or .yml", path)
+	}
+	return files, err
+}
+
+// Reader collects the settings of some files.
+type Reader struct {
+	Settings
+	Warnings []plan.Warning
+
+	seen map[string]string // where each kind and name was found
+}
+
+// Add reads a file with documents of any kinds. It returns all errors in it, each with its line.
+func (r *Reader) Add(name string, data []byte) error {
+	docs, err := split(name, data)
+	errs := []error{err}
+	for _, doc := range docs {
+		errs = append(errs, r.add(name, doc))
+	}
+	return errors.Join(errs...)
+}
+
+func (r *Reader) add(file string, doc document) (err error) {
+	var warnings []plan.Warning
+	where, name := fmt.Sprintf("%s:%d", file, doc.line), ""
+	switch text := doc.inPlace(); doc.kind {
+	case KindGroup:
+		g, err := plan.ParseGroup(file, text)
+		if err != nil {
+			return err
+		}
+		r.Groups, name = append(r.Groups, g), g.GetName()
+	case KindBudget:
+		list, w, err := plan.ParseBudgets(file, text, time.LoadLocation, budget.ParseRate)
+		if err != nil {
+			return err
+		}
+		r.Budgets, warnings, name = append(r.Budgets, list...), w, list[0].GetName()
+	case KindPolicy:
+		list, w, err := plan.ParsePolicies(file, text)
+		if err != nil {
+			return err
+		}
+		r.Policies, warnings, name = append(r.Policies, list...), w, list[0].GetName()
+	case KindPlan:
+		p, err := plan.Parse(file, text, time.LoadLocation)
+		if err != nil {
+			return err
+		}
+		r.Plans, name = append(r.Plans, Plan{Name: p.Name, File: file, Text: doc.body()}), p.Name
+	case KindAccess:
+		if r.Access, err = plan.ParseAccess(file, text); err != nil {
+			return err
+		}
+	case "Release":
+		return fmt.Errorf("%s: a Release starts a rollout, so it is no setting; keep it elsewhere, and use it with "+
+			"fanoutctl release apply -f", where)
+	default:
+		return fmt.Errorf("%s: kind %.40q is not one of %s; correct it, or move the file", where, doc.kind, strings.Join(Kinds, ", "))
+	}
+	key := strings.TrimSpace(doc.kind + " " + name)
+	if first, twice := r.seen[key]; twice && name == "" {
+		return fmt.Errorf("%s: %s is also defined at %s; keep all roles in one document", where, key, first)
+	} else if twice {
+		return fmt.Errorf("%s: %s is also defined at %s; give each its own name", where, key, first)
+	}
+	if r.seen == nil {
+		r.seen = map[string]string{}
+	}
+	r.seen[key], r.Warnings = where, append(r.Warnings, warnings...)
+	return nil
+}
+
+// document is one YAML document of a file.
+type document struct {
+	kind   string
+	text   []byte
+	before int // lines of the file
+	line   int // of its first key
+}
+
+// inPlace returns the text at its lines in the file, for messages.
+func (d document) inPlace() []byte { return append(bytes.Repeat([]byte("\n"), d.before), d.text...) }
+
+var (
+	marker     = regexp.MustCompile(`(?m)^---(\s|$)`)
+	bareMarker = regexp.MustCompile(`\A---[ \t]*\n`)
+)
+
+// body returns the text without its marker and the empty lines around it.
+func (d document) body() []byte {
+	return append(bytes.Trim(bareMarker.ReplaceAll(bytes.Clone(d.text), nil), "\n"), '\n')
+}
+
+// split returns the documents of a file that are not empty.
+func split(name string, data []byte) (docs []document, err error) {
+	text, flaw := textfile.Decode(data)
+	if flaw != nil {
+		return nil, fmt.Errorf("%s:%d: %s", name, flaw.Line, flaw.Text)
+	}
+	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
+	from, before := 0, 0
+	for _, next := range append(marker.FindAllIndex(text, -1), []int{len(text)}) {
+		doc := document{text: text[from:next[0]], before: before}
+		from, before = next[0], before+bytes.Count(doc.text, []byte("\n"))
+		var root yaml.Node
+		if err := yaml.Unmarshal(doc.text, &root); err != nil {
+			line, what := textfile.YAMLError(err)
+			if flaw := textfile.Unquoted(doc.text); flaw != nil {
+				line, what = flaw.Line, flaw.Text
+			} else if flaw := textfile.Suspect(doc.text); flaw != nil {
+				line, what = flaw.Line, flaw.Text
+			}
+			return nil, fmt.Errorf("%s:%d: is not valid YAML: %s", name, doc.before+max(line, 1), what)
+		}
+		if len(root.Content) == 0 || root.Content[0].ShortTag() == "!!null" {
+			continue
+		}
+		top := root.Content[0]
+		for i := 0; i+1 < len(top.Content) && top.Kind == yaml.MappingNode; i += 2 {
+			if top.Content[i].Value == "kind" {
+				doc.kind = top.Content[i+1].Value
+			}
+		}
+		doc.line = doc.before + top.Line
+		docs = append(docs, doc)
+	}
+	return docs, nil
+}

@@ -1,0 +1,144 @@
+package settings
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"google.golang.org/protobuf/testing/protocmp"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+func doc(kind, name, spec string) string {
+	return fmt.Sprintf("---\napiVersion: fanout/v1\nkind: %s\nmetadata: {name: '%s'}\nspec: %s\n", kind, name, spec)
+}
+
+func budgetDoc(name, rate string) string {
+	return doc("Budget", name, "{groups: [hq/"+name+"], link: [{rate: "+rate+"}]}")
+}
+
+var (
+	aPlan    = doc("Plan", "all", "{waves: [{name: all, groups: ['**']}]} # for hotfixes")
+	anAccess = doc("Access", "roles", `{allowSelfApproval: true, people: [{names: [carol, 'oidc:carol@example.com']}],
+  bindings: [{role: operator, users: ['*', 'true'], teams: ['深圳: "ops"'], groups: ['hq/*/**']}, {role: publisher, users: [ci], repositories: ['a/**']}],
+  grants: [{groups: ['hq/**'], repositories: ['**']}]}`)
+	everything = doc("Budget", "123", `{selector: {matchLabels: {tier: 'no'}}, timezone: Asia/Shanghai, urgentExceeds: true,
+  link: [{days: [Sat-Mon, Wed], from: "22:00", to: "6:30", rate: 1234567891bps}, {days: Sun, rate: 0}, {from: "0:00", to: "0:00", rate: 2.3Mbit/s}],
+  children: [{days: Mon-Fri, rate: unlimited}]}`) +
+		doc("Policy", "p", "{repositories: ['prod/**'], delivery: staged, approval: required, rolledBack: refuse, maxFreeze: 36h10m}") +
+		doc("Group", "sz", "{groups: [hq/gd/sz], displayName: '<b>深圳', subscribe: {exclude: [], keep: 0, tags: {}}}") +
+		doc("Group", "cities", `{groups: ['hq/*/*'], labels: {tier: 'no', empty: ''}, drift: {deleted: accept}, subscribe: {keep: 3,
+  repositories: ['shop/**'], tags: {exclude: ['*-debug'], rules: [{repositories: [shop/web], include: ['>=1.2']}]}}}`) +
+		aPlan + anAccess
+)
+
+func read(t testing.TB, text string) Settings {
+	t.Helper()
+	var r Reader
+	if err := r.Add("f.yaml", []byte(text)); err != nil {
+		t.Fatalf("%v in\n%s", err, text)
+	}
+	return r.Settings
+}
+
+func written(s Settings) (text string) {
+	for _, d := range s.Documents() {
+		text += "---\n" + d.Text
+	}
+	return text
+}
+
+// What is written reads as what was read, however an editor has saved that.
+func TestRoundTrip(t *testing.T) {
+	want := read(t, everything)
+	for _, text := range []string{written(want), "\ufeff# comment\n" + strings.ReplaceAll(everything, "\n", "\r\n") + "---\n"} {
+		if diff := cmp.Diff(want, read(t, text), protocmp.Transform()); diff != "" {
+			t.Errorf("%s\n%s", text, diff)
+		}
+	}
+	stored := StoredPlans([]*catalogv1.StoredPlan{{Name: "all", File: []byte("# mine\n" + strings.TrimSuffix(aPlan, "\n"))}})
+	if string(stored[0].Text) != string(want.Plans[0].Text) {
+		t.Errorf("a stored plan reads as %q", stored[0].Text)
+	}
+}
+
+func FuzzRoundTrip(f *testing.F) {
+	f.Add(everything)
+	f.Add("--- {kind: Plan}\n...\n---")
+	f.Fuzz(func(t *testing.T, text string) {
+		var r Reader
+		if r.Add("f.yaml", []byte(text)) != nil {
+			return
+		}
+		r.Plans = nil // they stay as they were written
+		if again := written(read(t, written(r.Settings))); again != written(r.Settings) {
+			t.Errorf("%s\nbecomes\n%s", written(r.Settings), again)
+		}
+	})
+}
+
+func TestAdd_Errors(t *testing.T) {
+	for text, want := range map[string]string{
+		aPlan + budgetDoc("a", "fast"):                                               `f.yaml:10: spec.link[0].rate: "fast" is not a rate`,
+		aPlan + doc("Release", "r", "{}"):                                            "f.yaml:7: a Release starts a rollout",
+		doc("Group", "g", "{groups: ['hq/*'], displayName: x}"):                      "spec.displayName: is for a single group",
+		doc("Group", "g", "{groups: [hq/a], subscribe: {keep: 010}}"):                `spec.subscribe.keep: "010" is not a number of images`,
+		doc("Group", "g", "{groups: [hq/a], subscribe: {platforms: [linux/amd64]}}"): "belongs to a site",
+		"site: hq-a": `f.yaml:1: kind "" is not one of Budget, Policy, Plan, Group, Access`,
+		budgetDoc("a", "1Mbps") + budgetDoc("a", "2Mbps"): "f.yaml:7: Budget a is also defined at f.yaml:2",
+		anAccess + anAccess:    "keep all roles in one document",
+		aPlan + "---\nkind: [": "f.yaml:7: is not valid YAML",
+	} {
+		if err := new(Reader).Add("f.yaml", []byte(text)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %s", err, want)
+		}
+	}
+}
+
+func TestFiles(t *testing.T) {
+	dir := t.TempDir()
+	if _, err := Files(dir); err == nil {
+		t.Error("an empty directory is accepted")
+	}
+	for _, name := range []string{"b.YML", "a/z.yaml", "README.md", ".github/ci.yaml", "._b.yaml", "c.yaml~"} {
+		_ = os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o750)
+		_ = os.WriteFile(filepath.Join(dir, name), nil, 0o600)
+	}
+	if got, err := Files(dir); err != nil || !slices.Equal(got, []string{filepath.Join(dir, "a/z.yaml"), filepath.Join(dir, "b.YML")}) {
+		t.Errorf("%v: %v", got, err)
+	}
+}
+
+func TestMergeAndCompare(t *testing.T) {
+	a, b, c := budgetDoc("a", "1Mbps"), budgetDoc("b", "1Mbps"), budgetDoc("c", "1Mbps")
+	stored := read(t, a+b+c+aPlan+anAccess)
+	for _, tt := range []struct {
+		files string
+		prune bool
+		want  string
+	}{
+		{a + b, false, ""},
+		{aPlan, true, ""},
+		{c + a, false, "c moved 1 []"},
+		{budgetDoc("new", "0") + a + b + c, true, "new created 1"},
+		{budgetDoc("a", "2Mbps"), false, "a changed 1 [-     - {rate: 1Mbps} +     - {rate: 2Mbps}]"},
+		{a + c, true, "b deleted 0"},
+	} {
+		var got []string
+		for _, c := range Compare(stored, Merge(stored, read(t, tt.files), tt.prune)) {
+			if c.Action != view.SettingUnchanged {
+				got = append(got, fmt.Sprint(c.Name, " ", c.Action, " ", c.Position, " ", c.Lines))
+			}
+		}
+		if len(got) != min(len(tt.want), 1) || !strings.HasPrefix(strings.Join(got, ""), tt.want) {
+			t.Errorf("got %q, want %s", got, tt.want)
+		}
+	}
+}

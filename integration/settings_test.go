@@ -1,0 +1,80 @@
+package integration
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// TestSettingsAndStatus follows docs/settings.md with the example directory, and a release with `status`.
+func TestSettingsAndStatus(t *testing.T) {
+	t.Parallel()
+	issue := authorityIn(t, filepath.Join(t.TempDir(), "ca"))
+	site := func(name, group string) spec {
+		return spec{name: name, group: group, extra: tlsConfig(issue("--group", group, "--site", name))}
+	}
+	sites := start(t, site("hq-a", "hq"), site("gd-a", "hq/guangdong"), site("hn-a", "hq/hunan"))
+	hq, users, dir := sites["hq-a"], map[string][]string{}, t.TempDir()
+	try := func(user, command string, code int, words ...string) (string, error) {
+		if users[user] == nil {
+			users[user] = userFlags(issue("--user", user))
+		}
+		stdout, stderr, got := hq.says(append(strings.Fields(command), users[user]...)...)
+		out := string(stderr) + string(stdout)
+		for _, word := range append(words, "") {
+			if got != code || !strings.Contains(out, word) {
+				return out, fmt.Errorf("%s: exit code %d, want %d and %q:\n%s", command, got, code, word, out)
+			}
+		}
+		return out, nil
+	}
+	soon := func(user, command string, code int, words ...string) (out string) {
+		t.Helper()
+		eventually(t, command, func() (err error) { out, err = try(user, command, code, words...); return err })
+		t.Logf("$ fanoutctl %s\n%s", command, out)
+		return out
+	}
+	write := func(text string) string {
+		path := filepath.Join(dir, "file.yaml")
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	const example, nothing = "apply -f ../deploy/fabric", "Nothing to change"
+
+	soon("admin", "status", 0, "3 of 3 sites healthy")
+	soon("admin", example+" --dry-run", 0, "Budget offices would be created", "+     - {days: Mon-Fri")
+	soon("ci", example, 1, "would no longer be an admin") // the last kind is refused, so none is changed
+	soon("admin", "get", 0, "No settings")
+	soon("admin", example, 0, "Plan south-first created", "Access access created")
+	soon("admin", example+" --prune", 0, nothing)
+	all := soon("admin", "get -o yaml", 0)
+	soon("admin", "apply --prune -f "+write(all), 0, nothing)
+	soon("ci", "apply --dry-run -f "+write(strings.Replace(all, "[ci]", "[ci, other]", 1)), 0, "Access access would be changed")
+	only := write("apiVersion: fanout/v1\nkind: Budget\nmetadata: {name: all}\nspec: {groups: ['hq/**'], link: [{rate: 20Mbit/s}]}")
+	soon("admin", "apply -f "+only, 1, "never apply")
+	soon("admin", "apply --prune -f "+only, 2, "Budget offices would be deleted", "--yes")
+	soon("admin", "apply --prune --yes -f "+only, 0, "Budget satellite deleted")
+	soon("admin", "get", 0, "Budget  all", "Policy  shop", "Plan    south-first", "Access  access")
+
+	soon("admin", "apply -f "+write("apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: asks}\n"+
+		"spec: {waves: [{name: all, groups: ['**'], gates: {before: [{approval: {}}]}}]}"), 0)
+	push(t, hq, "shop/web:1.4", image(t, 1<<10, 1))
+	soon("ci", "promote shop/web:1.4 --as live --plan asks --yes --timeout 1d", 0)
+	soon("admin", "status", 3, "Waiting for a person", "shop/web:live (1.4)", "fanoutctl rollout approve")
+	soon("release-manager", "rollout approve shop/web:live", 0)
+	var list view.Rollouts
+	hq.document(&list, append([]string{"rollout", "list"}, users["admin"]...)...)
+	soon("admin", "rollout status "+list.Rollouts[0].ID[:4], 0, "succeeded")
+	soon("admin", "status", 0)
+
+	sites["hn-a"].stop()
+	soon("admin", "status", 3, "2 of 3 sites healthy", "fanoutctl describe hn-a")
+	soon("operator-south", "status", 0, "hq/guangdong: 1 of 1 site healthy")
+	soon("operator-south", "tree", 0, "gd-a")
+}

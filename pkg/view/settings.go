@@ -1,0 +1,122 @@
+package view
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// Applied is the document of `apply`.
+type Applied struct {
+	SchemaVersion int `json:"schemaVersion"`
+	// DryRun means that the changes were not made.
+	DryRun  bool            `json:"dryRun"`
+	Changes []SettingChange `json:"changes"`
+	// AllowsRemovals means that the command approves what the settings of groups remove.
+	AllowsRemovals bool          `json:"allowsRemovals"`
+	Effects        []GroupEffect `json:"effects"`
+}
+
+// GroupEffect is what the settings do to the registries of each of some groups.
+type GroupEffect struct {
+	Groups []string `json:"groups"`
+	// Fetched, Removed and Left count tags. Those that are left stay, and no longer follow headquarters.
+	Fetched uint64 `json:"fetched"`
+	Removed uint64 `json:"removed"`
+	Left    uint64 `json:"left"`
+	// FetchedBytes is without deltas, and 0 if it is not known.
+	FetchedBytes int64 `json:"fetchedBytes"`
+	// Waits says why the removals wait for approval, if they do.
+	Waits string `json:"waits,omitempty"`
+}
+
+// EffectsOf converts a response.
+func EffectsOf(r *adminv1.CheckSettingsResponse) []GroupEffect {
+	effects := []GroupEffect{}
+	for _, e := range r.GetEffects() {
+		effects = append(effects, GroupEffect{e.GetGroups(), e.GetFetched(), e.GetRemoved(), e.GetLeft(), e.GetFetchedBytes(), e.GetWaits()})
+	}
+	return effects
+}
+
+func (e GroupEffect) text(will string) string {
+	if len(e.Groups) > 1 {
+		will += " each"
+	}
+	text := "\n" + Clean(phrase.List(e.Groups, statusNames)) + " " + will + ":\n"
+	if e.Fetched > 0 && e.FetchedBytes > 0 {
+		text += "  fetch " + phrase.Count(e.Fetched, "tag") + ", up to " + Bytes(e.FetchedBytes) + "\n"
+	} else if e.Fetched > 0 {
+		text += "  fetch " + phrase.Count(e.Fetched, "tag") + "\n"
+	}
+	if e.Removed > 0 {
+		text += "  remove " + phrase.Count(e.Removed, "tag") + "\n"
+	}
+	if e.Left > 0 {
+		text += "  stop following " + phrase.Count(e.Left, "tag") + ", and keep what the registry has\n"
+	}
+	if e.Waits != "" {
+		text += "  But " + Clean(e.Waits) + ".\n  To allow it, apply the files with --allow-removals.\n"
+	}
+	return text
+}
+
+// SettingChange says what happens to one Group document, budget, policy, plan or table of roles.
+type SettingChange struct {
+	Kind   string `json:"kind"`
+	Name   string `json:"name"`
+	Action string `json:"action"` // see SettingUnchanged
+	// Position is that of a Group document, a budget or a policy in the order of precedence, from 1.
+	Position int `json:"position,omitempty"`
+	// Lines are those of its YAML that go, after "- ", and those that come, after "+ ".
+	Lines []string `json:"lines"`
+}
+
+// The actions of a SettingChange.
+const (
+	SettingUnchanged = "unchanged"
+	SettingCreated   = "created"
+	SettingChanged   = "changed"
+	SettingMoved     = "moved" // before another one
+	SettingDeleted   = "deleted"
+)
+
+// Text returns a line for each change. A dry run also shows the lines that differ.
+func (d Applied) Text(Style) string {
+	var b strings.Builder
+	unchanged, will := 0, ""
+	if d.DryRun {
+		will = "would be "
+	}
+	for _, c := range d.Changes {
+		if c.Action == SettingUnchanged {
+			unchanged++
+			continue
+		}
+		fmt.Fprintf(&b, "%s %s %s%s", c.Kind, Clean(c.Name), will, c.Action)
+		if c.Action == SettingMoved {
+			fmt.Fprintf(&b, " to position %d", c.Position)
+		}
+		b.WriteString("\n")
+		for _, line := range c.Lines {
+			if d.DryRun {
+				b.WriteString("  " + Clean(line) + "\n")
+			}
+		}
+	}
+	switch {
+	case d.AllowsRemovals:
+		b.WriteString("Removals " + cmp.Or(will, "are ") + "allowed.\n")
+	case unchanged == len(d.Changes):
+		b.WriteString("Nothing to change: headquarters has these settings already.\n")
+	case unchanged > 0:
+		fmt.Fprintf(&b, "%d unchanged\n", unchanged)
+	}
+	for _, e := range d.Effects {
+		b.WriteString(e.text(cmp.Or(strings.TrimSuffix(will, " be "), "will")))
+	}
+	return b.String()
+}
