@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/text/duration"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -144,7 +145,7 @@ func (d *days) String() string {
 }
 
 func (d *days) Set(s string) error {
-	v, err := parseDuration(s)
+	v, err := duration.Parse(s)
 	if err != nil || v <= 0 {
 		return fmt.Errorf("%q is not a valid duration, such as 90d or 12h", s)
 	}

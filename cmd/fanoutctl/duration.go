@@ -1,40 +1,18 @@
 package main
 
 import (
-	"fmt"
-	"regexp"
-	"strconv"
 	"time"
 
 	"github.com/spf13/pflag"
+
+	"github.com/fanout-io/fanout/internal/text/duration"
 )
 
-// maxDays bounds a duration, well below what a time.Duration can hold.
-const maxDays = 36500
+// durationValue is a flag of pflag's that also reads days.
+type durationValue struct{ pflag.Value }
 
-var withDays = regexp.MustCompile(`^(\d+)d(\d.*)?$`)
-
-// parseDuration reads a duration as Go writes it, which may begin with days: 90s, 1d, 1d12h.
-func parseDuration(text string) (d time.Duration, err error) {
-	count, rest := 0, text
-	if m := withDays.FindStringSubmatch(text); m != nil {
-		count, err = strconv.Atoi(m[1])
-		rest = "0s" + m[2]
-	}
-	if err == nil {
-		d, err = time.ParseDuration(rest)
-	}
-	if err != nil || count > maxDays || count > 0 && d > maxDays*24*time.Hour {
-		return 0, fmt.Errorf("%q is not a valid duration, such as 30s, 12h or 1d", text)
-	}
-	return d + time.Duration(count)*24*time.Hour, nil
-}
-
-// duration is a flag of pflag's that also reads days.
-type duration struct{ pflag.Value }
-
-func (d duration) Set(text string) error {
-	v, err := parseDuration(text)
+func (d durationValue) Set(text string) error {
+	v, err := duration.Parse(text)
 	if err != nil {
 		return err
 	}
@@ -45,5 +23,5 @@ func (d duration) Set(text string) error {
 func durationFlag(flags *pflag.FlagSet, to *time.Duration, name, help string) {
 	flags.DurationVar(to, name, 0, help)
 	f := flags.Lookup(name)
-	f.Value, f.DefValue = duration{f.Value}, "0" // the help leaves that out
+	f.Value, f.DefValue = durationValue{f.Value}, "0" // the help leaves that out
 }

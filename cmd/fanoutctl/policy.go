@@ -12,6 +12,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/docs/schemas"
+	"github.com/fanout-io/fanout/internal/text/duration"
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -152,7 +153,7 @@ Run the command at an agent of GROUP or of a group above it, such as headquarter
 
 // moment parses an RFC 3339 time or a duration from now.
 func moment(text string, now time.Time) (time.Time, error) {
-	if d, err := parseDuration(text); err == nil {
+	if d, err := duration.Parse(text); err == nil {
 		if d <= 0 {
 			return time.Time{}, wrongUsage(fmt.Sprintf("--until %s is in the past", text), "")
 		}

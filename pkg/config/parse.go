@@ -7,11 +7,13 @@ import (
 	"io"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 
 	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/text/duration"
 )
 
 // MaxBytes is the largest size of a configuration file.
@@ -115,7 +117,7 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 		return nil, nil, fmt.Errorf("%s:%d: %s", name, flaw.Line, flaw.Text)
 	}
 	c := defaults()
-	dec := yaml.NewDecoder(bytes.NewReader(data))
+	dec := yaml.NewDecoder(bytes.NewReader(inHours(data, &doc)))
 	dec.KnownFields(true)
 	if err := dec.Decode(&c); err != nil && !errors.Is(err, io.EOF) {
 		return nil, nil, decodeError(name, &doc, err)
@@ -131,6 +133,26 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	}
 	c.findFaults(v)
 	return &c, v, nil
+}
+
+// inHours rewrites the durations with days, which the YAML decoder can't read. It edits the text, because only the
+// decoder of a text refuses unknown keys. The lines keep their numbers.
+func inHours(data []byte, doc *yaml.Node) []byte {
+	var values []*yaml.Node
+	find(doc, func(path string, _, v *yaml.Node) bool {
+		if duration.InHours(v.Value) != v.Value && holds(path, "time.Duration") {
+			values = append(values, v)
+		}
+		return false
+	})
+	lines := strings.Split(string(data), "\n")
+	for _, v := range slices.Backward(values) { // an edit moves what follows it in its line
+		i := min(v.Line, len(lines)) - 1
+		line := []rune(lines[i])
+		at := min(v.Column-1, len(line))
+		lines[i] = string(line[:at]) + strings.Replace(string(line[at:]), v.Value, duration.InHours(v.Value), 1)
+	}
+	return []byte(strings.Join(lines, "\n"))
 }
 
 // expand replaces ${NAME} line by line, so that errors can name the line. It ignores comments.

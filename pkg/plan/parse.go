@@ -223,7 +223,7 @@ func (v value) window() *catalogv1.Window {
 		if _, err := parseSpan(item.node.Value); err != nil {
 			item.fail("%v", err)
 		}
-		w.Allow = append(w.Allow, item.node.Value)
+		w.Allow = append(w.Allow, spanInHours(item.node.Value))
 	}
 	return w
 }

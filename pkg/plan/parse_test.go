@@ -468,3 +468,18 @@ func addCorpus(f *testing.F) {
 		}
 	}
 }
+
+// TestParse_Days also checks that a window is stored in a form that older agents read.
+func TestParse_Days(t *testing.T) {
+	data := []byte(`{apiVersion: fanout/v1, kind: Plan, metadata: {name: p}, spec: {waves: [{name: a, groups: [hq],
+  soak: 1d, deadline: 1d12h, window: {allow: ["0 1 * * */2 / 2d ", "0 1 * * * / 4h"]}}]}}`)
+	p, err := plan.Parse("p.yaml", data, time.LoadLocation)
+	docs, _ := decode(data)
+	if err := cmp.Or(err, validate(compile(t, schemas.Plan), docs)); err != nil {
+		t.Fatal(err)
+	}
+	w := p.Waves[0]
+	if w.Soak != 24*time.Hour || w.Deadline != 36*time.Hour || !slices.Equal(w.Window.GetAllow(), []string{"0 1 * * */2 / 48h0m0s ", "0 1 * * * / 4h"}) {
+		t.Errorf("%+v", w)
+	}
+}

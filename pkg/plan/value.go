@@ -11,6 +11,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/fanout-io/fanout/internal/text/duration"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
@@ -256,14 +257,9 @@ func (v value) duration(least, most time.Duration) time.Duration {
 	return d
 }
 
-// days matches a duration in days, which Go doesn't support.
-var days = regexp.MustCompile(`^\d+d`)
-
 func parseDuration(s string, least, most time.Duration) (time.Duration, error) {
-	d, err := time.ParseDuration(s)
+	d, err := duration.Parse(s)
 	switch {
-	case err != nil && days.MatchString(s):
-		return 0, fmt.Errorf("%s is not a duration; write days in hours, such as 48h", quote(s))
 	case err != nil:
 		return 0, fmt.Errorf("%s is not a duration; write one such as 5m, at most %s", quote(s), short(most))
 	case d < least || d > most:

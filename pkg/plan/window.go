@@ -6,6 +6,8 @@ import (
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/duration"
 )
 
 // MaxSpan is the longest time for which a window can stay open.
@@ -33,6 +35,14 @@ func parseSpan(s string) (span, error) {
 		return span{}, err
 	}
 	return span{start, long}, nil
+}
+
+// spanInHours returns a time range without days. A rollout stores its ranges as text, and agents up to 0.3.0 would
+// ignore one with days.
+func spanInHours(s string) string {
+	long := strings.TrimSpace(s[strings.LastIndexByte(s, '/')+1:])
+	i := strings.LastIndex(s, long)
+	return s[:i] + duration.InHours(long) + s[i+len(long):]
 }
 
 // Open reports whether a window is open. A time range starts when the clocks in tz show the time of its cron

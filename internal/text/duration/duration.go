@@ -1,0 +1,40 @@
+// Package duration reads the durations that users write, in flags and in files.
+package duration
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"time"
+)
+
+const day = 24 * time.Hour
+
+// maxDays bounds a duration with days, well below what a time.Duration can hold.
+const maxDays = 36500
+
+var withDays = regexp.MustCompile(`^(\d+)d([\d.].*)?$`)
+
+// Parse reads a duration as Go writes it, which may begin with whole days: 90s, 1d, 1d12h. A day has 24 hours.
+func Parse(text string) (d time.Duration, err error) {
+	count, rest := 0, text
+	if m := withDays.FindStringSubmatch(text); m != nil {
+		count, err = strconv.Atoi(m[1])
+		rest = "0s" + m[2]
+	}
+	if err == nil {
+		d, err = time.ParseDuration(rest)
+	}
+	if err != nil || count > maxDays || count > 0 && d > maxDays*day {
+		return 0, fmt.Errorf("%q is not a valid duration, such as 30s, 12h or 1d", text)
+	}
+	return d + time.Duration(count)*day, nil
+}
+
+// InHours rewrites a duration with days for readers that know only Go's form. It returns any other text unchanged.
+func InHours(text string) string {
+	if d, err := Parse(text); err == nil && withDays.MatchString(text) {
+		return d.String()
+	}
+	return text
+}
