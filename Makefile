@@ -65,9 +65,9 @@ sim: ## real agents in virtual time, with a workload and faults drawn from SEED=
 	$(GO) run ./internal/testing/sim/seeds $(SEED) $(RUNS) -sim.duration=$(DURATION) $(SIMFLAGS)
 
 CITIES ?= 10
-SCENARIOS ?= steady burst release backlog failover rest people
+SCENARIOS ?= steady burst release backlog failover rest people apply
 .PHONY: sim-scale
-sim-scale: ## measure 30 provinces with CITIES=10 each in virtual time, in SCENARIOS="steady burst release backlog failover rest people"
+sim-scale: ## measure 30 provinces with CITIES=10 each in virtual time, in SCENARIOS="steady burst release backlog failover rest people apply"
 	@for scenario in $(SCENARIOS); do \
 		$(GO) test -run "^TestScale$$/^$$scenario$$" -count 1 -timeout 0 -v -artifacts ./internal/testing/sim \
 			-sim.stall=30m -scale.cities=$(CITIES) $(SIMFLAGS) || exit 1; \

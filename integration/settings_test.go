@@ -17,7 +17,8 @@ func TestSettingsAndStatus(t *testing.T) {
 	site := func(name, group string) spec {
 		return spec{name: name, group: group, extra: tlsConfig(issue("--group", group, "--site", name))}
 	}
-	sites := start(t, site("hq-a", "hq"), site("gd-a", "hq/guangdong"), site("hn-a", "hq/hunan"))
+	sites := start(t, site("hq-a", "hq"), site("gd-a", "hq/guangdong"), site("hn-a", "hq/hunan"),
+		site("sz-a", "hq/guangdong/shenzhen"))
 	hq, users, dir := sites["hq-a"], map[string][]string{}, t.TempDir()
 	try := func(user, command string, code int, words ...string) (string, error) {
 		if users[user] == nil {
@@ -47,12 +48,16 @@ func TestSettingsAndStatus(t *testing.T) {
 	}
 	const example, nothing = "apply -f ../deploy/fabric", "Nothing to change"
 
-	soon("admin", "status", 0, "3 of 3 sites healthy")
+	soon("admin", "status", 0, "4 of 4 sites healthy")
 	soon("admin", example+" --dry-run", 0, "Budget offices would be created", "+     - {days: Mon-Fri")
 	soon("ci", example, 1, "would no longer be an admin") // the last kind is refused, so none is changed
 	soon("admin", "get", 0, "No settings")
 	soon("admin", example, 0, "Plan south-first created", "Access access created")
 	soon("admin", example+" --prune", 0, nothing)
+	soon("admin", "describe hq/guangdong/shenzhen", 0, "深圳", "tier=city", "Group cities")
+	soon("ci", example+" --allow-removals", 1, "permission denied")
+	soon("admin", example+" --allow-removals", 0, "Removals are allowed")
+	soon("admin", example, 0, nothing)
 	all := soon("admin", "get -o yaml", 0)
 	soon("admin", "apply --prune -f "+write(all), 0, nothing)
 	soon("ci", "apply --dry-run -f "+write(strings.Replace(all, "[ci]", "[ci, other]", 1)), 0, "Access access would be changed")
@@ -60,7 +65,7 @@ func TestSettingsAndStatus(t *testing.T) {
 	soon("admin", "apply -f "+only, 1, "never apply")
 	soon("admin", "apply --prune -f "+only, 2, "Budget offices would be deleted", "--yes")
 	soon("admin", "apply --prune --yes -f "+only, 0, "Budget satellite deleted")
-	soon("admin", "get", 0, "Budget  all", "Policy  shop", "Plan    south-first", "Access  access")
+	soon("admin", "get", 0, "Budget  all", "Policy  shop", "Plan    south-first", "Group   cities", "Access  access")
 
 	soon("admin", "apply -f "+write("apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: asks}\n"+
 		"spec: {waves: [{name: all, groups: ['**'], gates: {before: [{approval: {}}]}}]}"), 0)
@@ -74,7 +79,7 @@ func TestSettingsAndStatus(t *testing.T) {
 	soon("admin", "status", 0)
 
 	sites["hn-a"].stop()
-	soon("admin", "status", 3, "2 of 3 sites healthy", "fanoutctl describe hn-a")
-	soon("operator-south", "status", 0, "hq/guangdong: 1 of 1 site healthy")
+	soon("admin", "status", 3, "3 of 4 sites healthy", "fanoutctl describe hn-a")
+	soon("operator-south", "status", 0, "hq/guangdong: 2 of 2 sites healthy")
 	soon("operator-south", "tree", 0, "gd-a")
 }

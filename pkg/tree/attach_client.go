@@ -229,11 +229,16 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	wg.Go(func() { a.keepTunnel(h, addr, hello.GetStream()) })
 	wg.Go(func() { a.watchAccepted(h, hello.GetAccepted()) })
 	wg.Go(func() { a.acceptIfEmpty(h.ctx, welcome) })
-	wg.Go(func() {
-		if err := a.sendUpdates(h.ctx, stream); !errors.Is(err, io.EOF) { // Recv returns the reason
-			h.cancel(err)
-		}
+	report := sync.OnceFunc(func() {
+		wg.Go(func() {
+			if err := a.sendUpdates(h.ctx, stream); !errors.Is(err, io.EOF) { // Recv returns the reason
+				h.cancel(err)
+			}
+		})
 	})
+	if hello.GetPosition().GetEpoch() != "" { // the first heartbeat may change what a new group subscribes to
+		report()
+	}
 	if fallback {
 		wg.Go(func() { a.watchForParent(h) })
 	} else {
@@ -245,7 +250,7 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	if !welcome.GetForeignEpoch() { // the records of another history replace none of this one
 		wg.Go(func() { a.keepSigned(h, conn) })
 	}
-	return true, "", why(a.receive(h, stream, welcome, routes, hello))
+	return true, "", why(a.receive(h, stream, welcome, routes, hello, report))
 }
 
 // greet opens a stream, and returns it with the answer to a hello.

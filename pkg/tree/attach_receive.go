@@ -18,9 +18,9 @@ import (
 )
 
 // receive processes the parent's messages. Each is committed before the next is read, so flow control bounds
-// what is in flight.
+// what is in flight. It calls report when it knows the settings from headquarters.
 func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *treev1.Welcome, routes *parentRoutes,
-	hello *treev1.Hello) error {
+	hello *treev1.Hello, report func()) error {
 	ancestors, demand := w.GetAncestors(), hello.GetDemand()
 	var access *catalogv1.Access // as the parent reported it last
 	var rest restingReceiver
@@ -79,6 +79,7 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			if err := a.noteAccess(h.ctx, w, access); err != nil {
 				return err
 			}
+			report()
 		case *treev1.AttachResponse_Parents:
 			if err := checkParents(k.Parents); err != nil {
 				return err

@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -102,6 +103,10 @@ func (l *leadership) admit(ctx context.Context, h *treev1.Hello) error {
 	g := &catalogv1.Group{
 		Path: h.GetGroup(), Labels: h.GetLabels(), Demand: catalog.Union(snap.Cut(h.GetGroup(), h.GetDemand())),
 		Sites: known.GetSites(), Keep: known.GetKeep(), KeepRule: known.GetKeepRule(), Own: known.GetOwn(),
+	}
+	if v := groupconfig.Resolve(nil, snap.GroupConfigs(), g.Path); h.GetPosition().GetEpoch() == "" &&
+		(v.GetRepositories() != nil || v.GetExclude() != nil) {
+		g.Demand = known.GetDemand() // a new group may not know its subscription yet, so its report counts
 	}
 	changes, refusal := l.makeSpace(snap, g)
 	switch {

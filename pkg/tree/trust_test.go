@@ -348,3 +348,49 @@ func testTrustAccess(t *testing.T) {
 		return len(b) == 1 && b[0].GetUsers()[0] == "alice"
 	})
 }
+
+// TestTrust_GroupConfigs: a province can neither change the settings that headquarters gives to its city, nor leave them out.
+func TestTrust_GroupConfigs(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		file := &keyFile{}
+		file.write(t, 1, 'k')
+		hq, gd, sz := signedFabric(t, file)
+		var alter atomic.Pointer[func(*catalogv1.Access)]
+		gd.alters = func(m proto.Message) {
+			if r, ok := m.(*treev1.AttachResponse); ok && alter.Load() != nil && r.GetHeartbeat().GetAccess() != nil {
+				(*alter.Load())(r.GetHeartbeat().GetAccess())
+			}
+		}
+		hq.f.start("hq-a", "gd-a", "sz-a")
+		founded(t, hq)
+		level(t, []*site{hq}, catalog.FeatureLevel)
+		named := func(name string) *catalogv1.Change {
+			c, _ := catalog.GroupConfigsChange(&catalogv1.GroupConfigs{Configs: []*catalogv1.GroupConfig{{Name: name}}})
+			return c
+		}
+		has := func(s *site, name string) bool {
+			all := s.node.Catalog().GroupConfigs().GetConfigs()
+			return len(all) == 1 && all[0].GetName() == name
+		}
+		set := func(name string, at *site) {
+			if _, err := hq.node.Propose(t.Context(), "alice", named(name)); err != nil {
+				t.Fatal(err)
+			}
+			until(t, "the settings arrive", func() bool { return has(at, name) })
+		}
+		set("first", sz)
+		for name, f := range map[string]func(*catalogv1.Access){
+			"changed":  func(a *catalogv1.Access) { a.GroupConfigs = named("forged").GetSetGroupConfigs().GetConfigs() },
+			"left-out": func(a *catalogv1.Access) { a.GroupConfigs, a.Signature.GroupConfigs = nil, nil },
+		} {
+			alter.Store(&f)
+			set(name, gd)
+			time.Sleep(time.Minute)
+			if !has(sz, "first") {
+				t.Errorf("%s: the city stored %v", name, sz.node.Catalog().GroupConfigs())
+			}
+		}
+		alter.Store(nil)
+		set("last", sz)
+	})
+}

@@ -121,10 +121,11 @@ func TestSign_AllFields(t *testing.T) {
 		t.Error("a record is refused that an older agent has sent on without its lifecycle")
 	}
 	a := &catalogv1.Access{Version: 3, Epoch: "e", ChangedBy: "ann", ChangedAt: timestamppb.New(now), AllowSelfApproval: true, Decided: true,
-		Bindings:    []*catalogv1.AccessBinding{{Role: "admin", Users: []string{"a"}, Teams: []string{"t"}, Groups: []string{"g"}, Repositories: []string{"r"}}},
-		Grants:      []*catalogv1.Grant{{Groups: []string{"g"}, Repositories: []string{"r"}}},
-		Revocations: []*catalogv1.Revocation{{Id: "user/eve", At: timestamppb.New(now), By: "ann"}},
-		Authority:   &catalogv1.Authority{Key: []byte{1}, Trusted: [][]byte{{2}}, ChangedAt: timestamppb.New(now)}}
+		Bindings:     []*catalogv1.AccessBinding{{Role: "admin", Users: []string{"a"}, Teams: []string{"t"}, Groups: []string{"g"}, Repositories: []string{"r"}}},
+		Grants:       []*catalogv1.Grant{{Groups: []string{"g"}, Repositories: []string{"r"}}},
+		Revocations:  []*catalogv1.Revocation{{Id: "user/eve", At: timestamppb.New(now), By: "ann"}},
+		Authority:    &catalogv1.Authority{Key: []byte{1}, Trusted: [][]byte{{2}}, ChangedAt: timestamppb.New(now)},
+		GroupConfigs: []byte{3}}
 	a.Signature = s.SignAccess(a)
 	each(t, a, unsigned, func() error { return d.VerifyAccess(a, now) })
 }

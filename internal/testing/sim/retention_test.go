@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -8,7 +9,10 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -182,9 +186,9 @@ func (t *site) checkKept() error {
 	var errs []error
 	for repo, refs := range repos {
 		slices.SortFunc(refs, func(a, b *ref) int { return b.version - a.version })
-		want := len(refs)
-		if g.keep > 0 {
-			want = min(want, g.keep)
+		want, keep := len(refs), cmp.Or(g.keep, g.givenKeep)
+		if keep > 0 {
+			want = min(want, keep)
 		}
 		shown := slices.DeleteFunc(slices.Clone(refs), func(f *ref) bool { return t.shows(f) != f.last(g) })
 		for i := len(shown) - 1; i >= 0 && len(shown) > want; i-- {
@@ -193,7 +197,7 @@ func (t *site) checkKept() error {
 			}
 		}
 		if len(shown) != want || refs[0].version > 0 && !slices.Equal(shown, refs[:want]) {
-			errs = append(errs, fmt.Errorf("%s has keep: %d, but shows %v of %d in %s", t.name, g.keep, shown, len(refs), repo))
+			errs = append(errs, fmt.Errorf("%s has keep: %d, but shows %v of %d in %s", t.name, keep, shown, len(refs), repo))
 		}
 	}
 	return errors.Join(errs...)
@@ -241,6 +245,31 @@ func resubscribe(s *sim, r *rand.Rand) action {
 		s.until("the sites are synced", func() error { return s.reportedSynced(sites...) })
 		s.locked(func() { g.wavers, g.parent.wavers = false, false })
 	}}
+}
+
+// applyKeep sets subscribe.keep of all cities at headquarters. Those that have their own keep it.
+func applyKeep(s *sim, r *rand.Rand) action {
+	keep, allow := r.IntN(4), r.IntN(2) == 0
+	what := fmt.Sprintf("apply keep: %d to all cities, and allow the removals: %v", keep, allow)
+	return action{what: what, locks: []string{"group documents"}, do: func() {
+		for _, g := range s.cities() {
+			s.locked(func() { g.givenKeep, g.trims = keep, g.trims || keep > 0 })
+			defer s.disturb(g)()
+		}
+		s.applyToCities(&catalogv1.GroupValues{Keep: proto.Uint32(uint32(keep))}, allow)
+	}}
+}
+
+func citiesRequest(values *catalogv1.GroupValues, allowRemovals bool) *adminv1.SetGroupConfigsRequest {
+	return &adminv1.SetGroupConfigsRequest{Configs: &catalogv1.GroupConfigs{AllowRemovals: allowRemovals,
+		Configs: []*catalogv1.GroupConfig{{Name: "cities", Groups: []string{"hq/*/*"}, Values: values}}}}
+}
+
+func (s *sim) applyToCities(values *catalogv1.GroupValues, allowRemovals bool) {
+	s.until("the settings of the cities are stored", func() error {
+		_, err := ask(s.hq(), (*process).SetGroupConfigs, citiesRequest(values, allowRemovals))
+		return err
+	})
 }
 
 // awaitDemand waits until those of the sites that subscribe to a secret have it, and the others have no such record.

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -18,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 var (
@@ -55,6 +57,7 @@ func TestScale(t *testing.T) {
 	run("failover", (*largeTree).failover)
 	run("rest", (*largeTree).rest)
 	run("people", (*largeTree).people)
+	run("apply", (*largeTree).apply)
 }
 
 // largeTree is a run that notes when each site shows each tag.
@@ -75,7 +78,7 @@ func startLargeTree(s *sim) *largeTree {
 	for p := range *scaleProvinces {
 		province := s.addGroup(parents[int(p)%len(parents)], fmt.Sprint("p", p), trunk)
 		for c := range *scaleCities {
-			spec := groupSpec{registries: 1, rate: scaleCityRate, delay: scaleDelay}
+			spec := groupSpec{registries: 1, central: true, rate: scaleCityRate, delay: scaleDelay}
 			x.cities = append(x.cities, s.addGroup(province, fmt.Sprintf("p%dc%d", p, c), spec))
 		}
 	}
@@ -324,6 +327,90 @@ func (x *largeTree) rest() {
 	x.measure("a minute at rest", func() { x.sleep(time.Minute) })
 }
 
+// apply gives all cities another repository and a lower subscribe.keep, while one in ten is away. The account of a link has
+// no room for a second crossing of a layer.
+func (x *largeTree) apply() {
+	const size = 20 * scaleLayer
+	x.applyToCities(&catalogv1.GroupValues{Repositories: &catalogv1.Patterns{Patterns: []string{"app/**"}}}, false)
+	x.sleep(time.Minute)
+	for i, name := range []string{"app/web:1", "app/web:2", "app/web:3", "secret/tool:1"} {
+		img := x.smallImage(x.ref(name).repo, uint64(i), size)
+		f := x.track(name, img, x.groups...)
+		x.locked(func() { f.version = i + 1 })
+		x.entry.push(f, img)
+		x.sleep(2 * time.Second)
+	}
+	x.converge()
+	var away []*site
+	for i, city := range x.cities {
+		if i%10 == 0 {
+			away = append(away, city.sites...)
+			city.uplink.Cut()
+		}
+	}
+	x.sleep(time.Minute)
+	root := x.root(x.hq()).running()
+	x.timed("what status asks", func(ctx context.Context) (proto.Message, error) {
+		tree, err := first(root.Tree, &adminv1.TreeRequest{})(ctx)
+		_, err1 := root.Rollouts(ctx, &adminv1.RolloutsRequest{})
+		_, err2 := root.Conflicts(ctx, &adminv1.ConflictsRequest{})
+		_, err3 := root.Deletions(ctx, &adminv1.DeletionsRequest{})
+		return tree, errors.Join(err, err1, err2, err3)
+	})
+	values := &catalogv1.GroupValues{Repositories: &catalogv1.Patterns{Patterns: []string{"app/**", "secret/**"}}, Keep: proto.Uint32(2)}
+	check := func(groups int) {
+		x.timed("the dry run", func(ctx context.Context) (proto.Message, error) {
+			r, err := root.CheckSettings(ctx, &adminv1.CheckSettingsRequest{Groups: citiesRequest(values, false)})
+			for _, e := range r.GetEffects() {
+				x.t.Logf("  %d groups: fetch %d tags of %d bytes, remove %d", len(e.GetGroups()), e.GetFetched(), e.GetFetchedBytes(), e.GetRemoved())
+				groups -= len(e.GetGroups())
+			}
+			return r, errors.Join(err, unless(groups == 0, "the dry run leaves out %d groups", groups))
+		})
+	}
+	check(len(x.below()))
+	x.measure(fmt.Sprintf("apply to %d cities, of which %d are away", len(x.cities), len(away)), func() {
+		x.locked(func() {
+			for _, g := range x.cities {
+				g.secrets, g.trims, g.givenKeep = true, true, 2
+			}
+			for _, g := range x.groups {
+				g.allowImage(x.images[x.refs["secret/tool:1"].last(g)])
+			}
+		})
+		began := time.Now()
+		x.applyToCities(values, false)
+		present := slices.DeleteFunc(slices.Clone(x.below()), func(t *site) bool { return slices.Contains(away, t) })
+		x.printDelays("apply", began, []*ref{x.ref("secret/tool:1")}, present)
+		for _, t := range away {
+			t.group.uplink.Heal()
+		}
+	})
+	check(0)
+	version := func() uint64 {
+		r, err := ask(x.hq(), (*process).Access, &adminv1.AccessRequest{})
+		x.must(err)
+		return r.GetAccess().GetVersion()
+	}
+	before := version()
+	x.measure("the same apply again", func() { x.applyToCities(values, false) })
+	x.must(unless(version() == before, "the second apply has made a new version of the settings"))
+}
+
+// timed prints what a call costs.
+func (x *largeTree) timed(what string, call func(context.Context) (proto.Message, error)) {
+	x.sleep(4 * time.Second) // answers of sites are remembered for less
+	ctx, cancel := x.call()
+	defer cancel()
+	began := time.Now()
+	cpu0, _ := x.usage()
+	answer, err := call(ctx)
+	x.must(err)
+	cpu, _ := x.usage()
+	x.t.Logf("%s: %.2f s of virtual time, %.2f s of processor time at all sites, %d kB", what,
+		time.Since(began).Seconds(), (cpu - cpu0).Seconds(), proto.Size(answer)/1000)
+}
+
 // people asks headquarters what people ask, while some sites are away, hang or fail.
 func (x *largeTree) people() {
 	gone, hanging, failing := x.cities[0], x.cities[len(x.cities)/2], x.cities[len(x.cities)-1]
@@ -335,25 +422,13 @@ func (x *largeTree) people() {
 	x.sleep(10 * time.Second)
 	hanging.uplink.Silence() // nobody knows that yet
 	root := x.root(x.hq()).running()
-	timed := func(what string, call func(context.Context) (proto.Message, error)) {
-		x.sleep(4 * time.Second) // answers of sites are remembered for less
-		ctx, cancel := x.call()
-		defer cancel()
-		began := time.Now()
-		cpu0, _ := x.usage()
-		answer, err := call(ctx)
-		x.must(err)
-		cpu, _ := x.usage()
-		x.t.Logf("%s: %.2f s of virtual time, %.2f s of processor time at all sites, %d kB", what,
-			time.Since(began).Seconds(), (cpu - cpu0).Seconds(), proto.Size(answer)/1000)
-	}
-	timed("tree", first(root.Tree, &adminv1.TreeRequest{}))
-	timed("where", first(root.Where, &adminv1.WhereRequest{Ref: ref}))
-	timed("doctor", first(root.Doctor, &adminv1.DoctorRequest{Here: true}))
-	timed("why", func(ctx context.Context) (proto.Message, error) {
+	x.timed("tree", first(root.Tree, &adminv1.TreeRequest{}))
+	x.timed("where", first(root.Where, &adminv1.WhereRequest{Ref: ref}))
+	x.timed("doctor", first(root.Doctor, &adminv1.DoctorRequest{Here: true}))
+	x.timed("why", func(ctx context.Context) (proto.Message, error) {
 		return root.Why(ctx, &adminv1.WhyRequest{Ref: ref, Site: failing.sites[0].name})
 	})
-	timed("the preview of promote", func(ctx context.Context) (proto.Message, error) {
+	x.timed("the preview of promote", func(ctx context.Context) (proto.Message, error) {
 		return root.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{img.repo + ":v1"}, As: "live",
 			Plan: []byte(scalePlan), DryRun: true})
 	})

@@ -50,6 +50,8 @@ var actions = slices.Concat(workloads, []kind{
 	{30, stopRegistry}, {35, wipeRegistry}, {15, deleteBelow}, {40, collectGarbage},
 	{60, breakUplink}, {30, slowUplink}, {50, isolateMember}, {50, fillDisk}, {40, jumpClock},
 	{40, hangDisk}, {40, damageDatabase},
+
+	{25, applyKeep},
 })
 
 // action is one line of a schedule.

@@ -42,7 +42,8 @@ type groupSpec struct {
 	embedded   bool
 	private    bool   // it has "holds.staged: private"
 	secrets    bool   // it subscribes to secret/**, too
-	keep       int    // subscribe.keep
+	keep       int    // subscribe.keep in its own file
+	central    bool   // its file has no subscribe
 	fallback   bool   // headquarters is its fallback parent
 	deltas     bool   // it has "delta: always"
 	names      string // the rules of registry.names, at plain registries; the model does not know them
@@ -60,6 +61,8 @@ type group struct {
 	sites    []*site
 	uplink   *world.Link // Forward is the way down
 	traffic  traffic
+	// givenKeep is the subscribe.keep that headquarters sets for it.
+	givenKeep int
 	// trims is set once it has had a subscribe.keep.
 	trims bool
 	// wavers is set while a change of secrets, here or below, is not known everywhere. wavered stays set.
@@ -219,7 +222,7 @@ func (t *site) config(dataDir string) string {
 	if g.deltas {
 		line("delta: always")
 	}
-	if g.parent != nil && !g.secrets {
+	if g.parent != nil && !g.secrets && !g.central {
 		line(`subscribe: {repositories: ["app/**", "prod/**"], keep: %d}`, g.keep)
 	} else if g.keep > 0 {
 		line("subscribe: {keep: %d}", g.keep)
