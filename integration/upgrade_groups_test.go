@@ -36,7 +36,7 @@ func TestUpgrade_Groups_Long(t *testing.T) {
 			return nil
 		})
 	}
-	says("apply -f "+file, "until all of their agents are upgraded: hq/gd/gz\n")
+	says("apply -f "+file, "until all of their agents are upgraded: hq/gd/gz\n") // once it has heard from the other city
 	says("describe hq/gd/sz", "tier=city")
 	says("describe hq/gd/sz", "Group cities")
 	digest := push(t, hq, "shop/web:2", image(t, 1<<10, 1))

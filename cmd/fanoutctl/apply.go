@@ -144,7 +144,9 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 		}
 	}
 	if err := a.send(ctx, c, req); err != nil {
-		fmt.Fprintln(a.stderr, "Some changes may have been made. The same command makes the rest.")
+		if status.Code(err) != codes.PermissionDenied { // all changes need the same role
+			fmt.Fprintln(a.stderr, "Some changes may have been made. The same command makes the rest.")
+		}
 		return err
 	}
 	doc.DryRun = false

@@ -11,5 +11,5 @@ kind: Plan
 metadata: {name: south-first}
 spec:
   waves:
-    - {name: south, groups: ['hq/guangdong/**']}
+    - {name: south, groups: ['hq/guangdong/**'], soak: 30m}
     - {name: rest, groups: ['**']}

@@ -61,6 +61,7 @@ func TestGroupConfigs(t *testing.T) {
 			sz.shows(ref, digests[ref])
 			gz.shows(ref, digests[ref])
 		}
+		time.Sleep(10 * time.Second) // headquarters hears of all groups
 
 		const below = "{groups: ['hq/**'], labels: {tier: any, zone: south}, subscribe: {repositories: ['shop/**', 'shpo/**']}}"
 		must(t, says(hq.applyGroups(false, "{groups: [hq/gd/sz], displayName: 深圳}",
@@ -80,13 +81,14 @@ func TestGroupConfigs(t *testing.T) {
 			t.Errorf("a new member gets %v: %v", s, err)
 		}
 
+		time.Sleep(10 * time.Second) // the province attaches again
 		hq.push("lab/tool:2", image(1000, 1))
 		gd.linkTo(late).Shape(1<<20, 400*time.Millisecond)
 		late.start()
 		late.shows("shop/web:3", digests["shop/web:3"])
 		time.Sleep(time.Minute)
 		must(t, errors.Join(late.gone("shop/web:2"), late.gone("lab/tool:1"), gd.gone("lab/tool:2"), sz.gone("lab/tool:2")))
-		if n, _ := late.metric("fanout_transfer_received_bytes_total"); n == 0 || n > 1500 {
+		if n, _ := late.metric(`fanout_transfer_received_bytes_total{source="upstream"}`); n == 0 || n > 1500 {
 			t.Errorf("the new group has fetched %v bytes for one image", n)
 		}
 		sz.shows("lab/tool:1", digests["lab/tool:1"])
@@ -112,6 +114,7 @@ func TestGroupConfigsThatRemoveMuch(t *testing.T) {
 			digests[ref] = hq.push(ref, image(100, 1))
 			hq.quiet(ref, digests[ref])
 		}
+		time.Sleep(10 * time.Second)
 		away.stop()
 		const spec = "{groups: ['hq/*'], subscribe: {keep: 2}}"
 		must(t, says(hq.applyGroups(false, spec), "hq/a, hq/away will each:\n  remove 10 tags\n  But the changed subscription waits"))

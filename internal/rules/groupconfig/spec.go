@@ -5,7 +5,7 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 // Spec is the YAML of some values, which is the same in a document and in a configuration.
 type Spec struct {
 	Labels    map[string]string `yaml:"labels,flow,omitempty"`
-	Subscribe map[string]any    `yaml:"subscribe,omitempty"`
+	Subscribe map[string]any    `yaml:"subscribe,flow,omitempty"`
 	Drift     map[string]string `yaml:"drift,flow,omitempty"`
 }
 

@@ -93,8 +93,8 @@ func TestAdd_Errors(t *testing.T) {
 		doc("Group", "g", "{groups: [hq/a], subscribe: {platforms: [linux/amd64]}}"): "belongs to a site",
 		"site: hq-a": `f.yaml:1: kind "" is not one of Budget, Policy, Plan, Group, Access`,
 		budgetDoc("a", "1Mbps") + budgetDoc("a", "2Mbps"): "f.yaml:7: Budget a is also defined at f.yaml:2",
-		anAccess + anAccess:    "keep all roles in one document",
-		aPlan + "---\nkind: [": "f.yaml:7: is not valid YAML",
+		anAccess + anAccess:       "keep all roles in one document",
+		aPlan + "---\nkind: a: b": "f.yaml:7: is not valid YAML",
 	} {
 		if err := new(Reader).Add("f.yaml", []byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %s", err, want)
