@@ -25,13 +25,14 @@ links below it.
 
 RATE is what arrives now, and BUDGET what may arrive: the lower of the budget and limits.download.
 "closed" lets no content pass. NEXT is the next change of that limit. BACKLOG is the content that
-the group lacks, and NOTE splits it by class. ETA follows the schedule of the budget. TODAY and
-MONTH count both directions, in the time zone of the budget. SAVED is what deltas kept off the link.
+the group lacks, and NOTE splits it by class. ETA follows the schedule of the budget. TODAY,
+MONTH and LAST MONTH count both directions, in the time zone of the budget. LAST MONTH is empty if
+that month is not known in full. SAVED is what deltas kept off the link.
 
 The agents are asked now. A group that doesn't answer is listed with its budget and the reason.`,
 		Example: `  fanoutctl links
   fanoutctl links hq/guangdong
-  fanoutctl links -o json | jq '.links[] | {group, bytesMonth}'`,
+  fanoutctl links -o json | jq '.links[] | {group, bytesLastMonth}'`,
 		Args:              args(0, 1, "at most one GROUP"),
 		ValidArgsFunction: a.completeGroups,
 		RunE: func(cmd *cobra.Command, args []string) error {

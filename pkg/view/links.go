@@ -36,6 +36,9 @@ type groupLink struct {
 	Timezone   string        `json:"timezone"`
 	Day        []linkSample  `json:"day,omitempty"`
 	Unknown    string        `json:"unknown"`
+	// BytesLastMonth and SavedLastMonth are absent if that month is not known in full.
+	BytesLastMonth *int64 `json:"bytesLastMonth,omitempty"`
+	SavedLastMonth *int64 `json:"savedLastMonth,omitempty"`
 }
 
 // linkBudget is a limit and its next change. A nil rate means no limit.
@@ -81,6 +84,9 @@ func LinksOf(r *adminv1.LinksResponse) Links {
 			Budget: linkBudgetOf(x.GetBudget()), Children: linkBudgetOf(x.GetChildren()), Backlog: []linkBacklog{},
 			BytesToday: x.GetBytesToday(), BytesMonth: x.GetBytesMonth(), Timezone: x.GetTimezone(), Unknown: x.GetUnknown(),
 			SavedToday: x.GetSavedToday(), SavedMonth: x.GetSavedMonth(),
+		}
+		if x.BytesLastMonth != nil {
+			l.BytesLastMonth, l.SavedLastMonth = new(x.GetBytesLastMonth()), new(x.GetSavedLastMonth())
 		}
 		for _, c := range x.GetBacklog() {
 			class := strings.ToLower(strings.TrimPrefix(c.GetPriority().String(), "PRIORITY_"))
@@ -136,7 +142,7 @@ func (d Links) Text(s Style) string {
 	}
 	if len(rows) > 0 {
 		head, rows, _ := withoutEmpty([]string{
-			"GROUP", "RATE", "BUDGET", "NEXT", "BACKLOG", "ETA", "TODAY", "MONTH", "SAVED TODAY/MONTH", "NOTE",
+			"GROUP", "RATE", "BUDGET", "NEXT", "BACKLOG", "ETA", "TODAY", "MONTH", "LAST MONTH", "SAVED TODAY/MONTH", "NOTE",
 		}, rows)
 		parts = append(parts, table(s, head, rows))
 	}
@@ -164,10 +170,13 @@ func (l groupLink) row(now *time.Time) []cell {
 		}
 	}
 	if l.Unknown != "" {
-		return []cell{plain(l.Group), {}, limit, plain(next), {}, {}, {}, {}, {}, {text: l.Unknown, color: red}}
+		return []cell{plain(l.Group), {}, limit, plain(next), {}, {}, {}, {}, {}, {}, {text: l.Unknown, color: red}}
 	}
 	var left int64
-	var done, saved string
+	var done, saved, last string
+	if l.BytesLastMonth != nil {
+		last = Bytes(*l.BytesLastMonth)
+	}
 	if l.SavedMonth > 0 {
 		saved = Bytes(l.SavedToday) + " / " + Bytes(l.SavedMonth)
 	}
@@ -178,7 +187,7 @@ func (l groupLink) row(now *time.Time) []cell {
 	}
 	return []cell{
 		plain(l.Group), number(bitsText(l.Rate)), limit, plain(next), number(Bytes(left)), number(done),
-		number(Bytes(l.BytesToday)), number(Bytes(l.BytesMonth)), amount(saved), plain(strings.Join(classes, ", ")),
+		number(Bytes(l.BytesToday)), amount(Bytes(l.BytesMonth)), amount(last), amount(saved), plain(strings.Join(classes, ", ")),
 	}
 }
 
@@ -214,6 +223,13 @@ func (l groupLink) details(s Style, now *time.Time) string {
 	line("Used:", "%s today, %s this month (%s)", Bytes(l.BytesToday), Bytes(l.BytesMonth), l.Timezone)
 	if l.SavedMonth > 0 {
 		line("Saved:", "%s today, %s this month, by deltas", Bytes(l.SavedToday), Bytes(l.SavedMonth))
+	}
+	if l.BytesLastMonth != nil {
+		text := Bytes(*l.BytesLastMonth)
+		if saved := l.SavedLastMonth; saved != nil && *saved > 0 {
+			text += " used, " + Bytes(*saved) + " saved"
+		}
+		line("Last month:", "%s", text)
 	}
 	line("Last day:", "%s", l.lastDay())
 	var rows [][]cell

@@ -51,3 +51,26 @@ hq/hn                0  unlimited      0 B      0 B      0 B
 		t.Errorf("in detail:\n%s", got)
 	}
 }
+
+func TestLinks_LastMonth(t *testing.T) {
+	gd := &adminv1.Link{Group: "hq/guangdong", Parent: "hq", Rate: 1_970_000, BytesToday: 7 << 30, BytesMonth: 131 << 30,
+		SavedMonth: 900 << 30, BytesLastMonth: new(int64(400 << 30)), SavedLastMonth: 5 << 30}
+	r := &adminv1.LinksResponse{Links: []*adminv1.Link{gd, {Group: "hq/hn", Parent: "hq"}}}
+	want := `
+GROUP             RATE  BUDGET     BACKLOG    TODAY    MONTH  LAST MONTH
+hq/guangdong  1.97Mbps  unlimited      0 B  7.0 GiB  131 GiB     400 GiB
+    saved today/month 0 B / 900 GiB
+hq/hn                0  unlimited      0 B      0 B      0 B
+`
+	if d := cmp.Diff(want[1:], view.LinksOf(r).Text(view.Style{Width: 80})); d != "" {
+		t.Error(d)
+	}
+	var doc strings.Builder
+	if err := view.JSON(&doc, view.LinksOf(r), false); err != nil || strings.Count(doc.String(), "LastMonth") != 2 {
+		t.Errorf("%v: %s", err, &doc)
+	}
+	gd.Day = []*adminv1.LinkSample{{}}
+	if got := view.LinksOf(r).Text(view.Style{}); !strings.Contains(got, "Last month: 400 GiB used, 5.0 GiB saved") {
+		t.Errorf("in detail:\n%s", got)
+	}
+}

@@ -77,6 +77,12 @@ func sum(parts []*adminv1.Link, carrier string, absent []*adminv1.Absent) *admin
 		link.BytesMonth += part.GetBytesMonth()
 		link.SavedToday += part.GetSavedToday()
 		link.SavedMonth += part.GetSavedMonth()
+		if link.BytesLastMonth == nil || part.BytesLastMonth == nil {
+			link.BytesLastMonth, link.SavedLastMonth = nil, 0
+		} else {
+			link.BytesLastMonth = new(link.GetBytesLastMonth() + part.GetBytesLastMonth())
+			link.SavedLastMonth += part.GetSavedLastMonth()
+		}
 		for _, x := range part.GetDay() { // the members' clocks may be in different quarters
 			if i := slices.IndexFunc(link.GetDay(), func(y *adminv1.LinkSample) bool {
 				return y.GetStart().GetSeconds() == x.GetStart().GetSeconds()

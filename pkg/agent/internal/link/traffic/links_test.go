@@ -120,6 +120,45 @@ func TestSavings(t *testing.T) {
 	})
 }
 
+// TestLastMonth: all of last month is kept until this one ends. A month that an older agent has cut short is not known.
+func TestLastMonth(t *testing.T) {
+	zone := time.FixedZone("", 8*3600)
+	now := time.Date(2026, 8, 31, 23, 59, 0, 0, zone)
+	for _, tt := range []struct {
+		name       string
+		older, own int // days that an older agent has left, and days since
+		want       *int64
+	}{
+		{"a long run", 0, 100, new(int64(31))},
+		{"began in July", 0, 40, new(int64(9))},
+		{"began in August", 0, 5, new(int64(0))},
+		{"the older agent removed nothing", 30, 10, new(int64(9))},
+		{"upgraded in July", 35, 40, new(int64(31))},
+		{"upgraded in August", 35, 10, nil},
+	} {
+		m := &Meter{days: map[int64]*day{}, unsaved: map[int64]bool{}}
+		for ago := tt.older + tt.own - 1; ago >= 0; ago-- {
+			at := now.AddDate(0, 0, -ago)
+			m.add(at, 1, 0)
+			d, i := m.edit(at)
+			d.Saved[i], d.Long = 2, ago < tt.own
+		}
+		part := func() (l *adminv1.Link) {
+			l = &adminv1.Link{}
+			l.BytesLastMonth, l.SavedLastMonth = m.lastMonth(now)
+			return l
+		}
+		l := sum([]*adminv1.Link{part(), part()}, "", nil)
+		if (l.BytesLastMonth == nil) != (tt.want == nil) || tt.want != nil && l.GetBytesLastMonth() != 2**tt.want ||
+			l.GetSavedLastMonth() != 2*l.GetBytesLastMonth() {
+			t.Errorf("%s: two members have %v", tt.name, l)
+		}
+		if l := sum([]*adminv1.Link{part(), {}, part()}, "", nil); l.BytesLastMonth != nil || l.GetSavedLastMonth() != 0 {
+			t.Errorf("%s: with a member that does not know the month: %v", tt.name, l)
+		}
+	}
+}
+
 // TestMeter_Bounded: old days leave the store, also after a write has failed. A damaged day is left out.
 func TestMeter_Bounded(t *testing.T) {
 	state := newState(t)

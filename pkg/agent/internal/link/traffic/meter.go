@@ -22,8 +22,10 @@ const (
 	// quarter is the unit of the counts. In every time zone, a day begins with a quarter of an hour of UTC.
 	quarter        = 15 * time.Minute
 	quartersPerDay = int64(24 * time.Hour / quarter)
-	// maxDays bounds the days that are kept. The longest month touches 32 days of UTC.
-	maxDays = 35
+	// maxDays bounds the days that are kept. The longest two months touch 63 days of UTC.
+	maxDays = 66
+	// shortDays is how many days agents up to 0.3.0 keep.
+	shortDays = 35
 	// rateSeconds is the time over which the rate is a mean. A slow link needs some seconds for one piece.
 	rateSeconds = 10
 	// dayPrefix is followed by the number of a day in the keys of the store.
@@ -44,6 +46,8 @@ type day struct {
 	Limit [quartersPerDay]*int64 `json:"limit"`
 	// Saved is what deltas have kept off the link.
 	Saved [quartersPerDay]int64 `json:"saved,omitzero"`
+	// Long is set if the day was begun by an agent that keeps maxDays.
+	Long bool `json:"long,omitempty"`
 }
 
 // Meter counts the bytes that this site exchanges with the groups above. It knows no time zone, so its counts stay
@@ -99,7 +103,7 @@ func (m *Meter) edit(t time.Time) (*day, int64) {
 			delete(m.days, far)
 			m.unsaved[far] = true
 		}
-		m.days[n] = new(day)
+		m.days[n] = &day{Long: true}
 	}
 	m.unsaved[n] = true
 	return m.days[n], i
@@ -167,6 +171,36 @@ func (m *Meter) totals(now time.Time) (today, month int64) {
 // savings is like totals for the bytes that deltas have saved.
 func (m *Meter) savings(now time.Time) (today, month int64) {
 	return m.sums(now, func(d *day, i int64) int64 { return d.Saved[i] })
+}
+
+// lastMonth returns the bytes and the savings of the month before that of a time. bytes is nil if an older agent may have
+// removed days of that month.
+func (m *Meter) lastMonth(now time.Time) (bytes *int64, saved int64) {
+	begin := time.Date(now.Year(), now.Month()-1, 1, 0, 0, 0, 0, now.Location())
+	if m.lacks(begin) {
+		return nil, 0
+	}
+	end := begin.AddDate(0, 1, 0).Add(-time.Second)
+	_, total := m.totals(end)
+	_, saved = m.savings(end)
+	return &total, saved
+}
+
+// lacks reports whether an older agent had reached its limit of days, and none of them reaches back to a time.
+func (m *Meter) lacks(t time.Time) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	first, _ := slot(t)
+	short := 0
+	for n, d := range m.days {
+		if n <= first {
+			return false
+		}
+		if !d.Long {
+			short++
+		}
+	}
+	return short >= shortDays
 }
 
 func (m *Meter) sums(now time.Time, count func(d *day, i int64) int64) (today, month int64) {

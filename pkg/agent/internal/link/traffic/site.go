@@ -25,6 +25,10 @@ import (
 // saveMinutes is the time between two writes of the counts. A crash loses at most that much of them.
 const saveMinutes = 5
 
+// lastMonthLevel is the feature level from which all members know last month. An older root would pass on the carrier's
+// part of it as the sum.
+const lastMonthLevel = 8
+
 // Node is this site's member of its group. *member.Member implements it.
 type Node interface {
 	Catalog() *catalog.Snapshot
@@ -144,6 +148,9 @@ func (s *Site) Own(day bool) *adminv1.Link {
 	link.Parent, link.Rate = cmp.Or(roster.Parent, link.Parent), s.Meter.rate(now)
 	link.BytesToday, link.BytesMonth = s.Meter.totals(now)
 	link.SavedToday, link.SavedMonth = s.Meter.savings(now)
+	if s.Node.Catalog().Level() >= lastMonthLevel {
+		link.BytesLastMonth, link.SavedLastMonth = s.Meter.lastMonth(now)
+	}
 	if roster.IsCarrier || roster.Carrier == "" && roster.IsRoot {
 		link.Carrier, link.Capacity, link.Backlog = roster.Carrier, 8*s.Capacity(), s.Backlog.count(now)
 		l.estimate(link, now)
