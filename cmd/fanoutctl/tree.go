@@ -94,6 +94,7 @@ func partly(watch bool, noRoot string) error {
 
 func (a *app) whereCommand() *cobra.Command {
 	var watch bool
+	var group string
 	cmd := &cobra.Command{
 		Use:   "where REF",
 		Short: "Show one image at every site: state, digest and reason",
@@ -105,6 +106,9 @@ On a terminal, a table of more than 30 sites shows the sites with a problem firs
 the healthy ones; --all lists them. Piped output, JSON and YAML are always complete.
 
 Without a tag, show the tags of the repository, newest first, and at how many sites each is.
+
+With --group, show only the sites of that group and of those below it, and without a tag "latest"
+or the newest one. If you may view only your own region, that is the default.
 
 Like other commands, it also takes a REF with the host of a registry or with a digest, from a
 "docker pull" or from the address of a page of Harbor or fanout.
@@ -136,11 +140,17 @@ code is 1.`,
 				return err
 			}
 			return a.stream(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(texter) error) error {
-				return a.where(ctx, c, ref, tagged, watch, show)
+				return inRegion(ctx, c, &group, func() error {
+					return a.where(ctx, c, &adminv1.WhereRequest{Ref: ref, Group: group, Watch: watch}, tagged, show)
+				})
 			})
 		},
 	}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "keep running and show changes")
+	cmd.Flags().StringVar(&group, "group", "", "show only the sites of this group and of those below it")
+	a.completeFlag(cmd, "group", func(cmd *cobra.Command, _ []string, start string) ([]string, cobra.ShellCompDirective) {
+		return a.completeGroups(cmd, nil, start)
+	})
 	a.foldFlag(cmd, "show healthy sites in a long table too")
 	return cmd
 }

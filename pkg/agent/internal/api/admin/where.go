@@ -60,6 +60,9 @@ func (s *StatusHandlers) Where(
 				return err
 			}
 			w := s.Overview.WhereNow(stream.Context(), req, ref, rec)
+			if req.GetGroup() != "" && len(w.GetSites()) == 0 && len(s.Overview.Tree(req.GetGroup()).GetGroups()) == 0 {
+				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())
+			}
 			w.NoRoot, w.Size = cmp.Or(noRoot, w.GetNoRoot()), s.Content.ClosureSize(rec)
 			asOf := w.AsOf
 			if w.AsOf = nil; proto.Equal(w, sent) {

@@ -8,6 +8,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -17,6 +18,10 @@ func (o *Overview) WhereNow(
 	ctx context.Context, req *adminv1.WhereRequest, ref catalog.Ref, rec *catalogv1.Record,
 ) *adminv1.WhereResponse {
 	w := o.Where(ref, rec)
+	if top := req.GetGroup(); top != "" && !grouppath.Within(o.Config.Group, top) {
+		w.Sites = slices.DeleteFunc(w.Sites, func(s *adminv1.SiteRef) bool { return !grouppath.Within(s.GetGroup(), top) })
+		w.Unpublished, w.Unread, w.Notes = nil, nil, nil // they are about groups that the caller may not view
+	}
 	if !req.GetReported() {
 		o.Confirm(ctx, req.GetWatch(), Reported{Record: rec, Sites: w.GetSites()})
 	}
