@@ -13,11 +13,13 @@ import (
 	"os/signal"
 	"strings"
 	"syscall"
-	_ "time/tzdata" // for the time zones of plans, if the machine has no database
+	"time"
+	_ "time/tzdata" // for the time zones of plans and TZ, if the machine has no database
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/names/pasted"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // Exit codes.
@@ -32,6 +34,7 @@ const (
 )
 
 func main() {
+	view.Zone = time.Local
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal ends the process immediately
 	os.Exit(run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr, os.Getenv))

@@ -27,5 +27,5 @@ func (c AcceptedClock) Text(Style) string {
 	if c.Changed {
 		when = "now"
 	}
-	return fmt.Sprintf("%s %s believes its clock, which shows %s\n", Clean(c.Site), when, c.Now.Format(time.RFC3339))
+	return fmt.Sprintf("%s %s believes its clock, which shows %s\n", Clean(c.Site), when, c.Now.In(Zone).Format(time.RFC3339))
 }

@@ -238,11 +238,11 @@ func (r ShadowRule) text(s Style) string {
 	var rows [][]cell
 	for _, f := range r.Failures {
 		if !f.Repaired {
-			rows = append(rows, []cell{plain(f.Started.UTC().Format(time.DateTime)), number(fmt.Sprintf("%d of %d", f.Failed, f.Tasks)), plain(f.Message)})
+			rows = append(rows, []cell{plain(stamp(&f.Started)), number(fmt.Sprintf("%d of %d", f.Failed, f.Tasks)), plain(f.Message)})
 		}
 	}
 	if len(rows) > 0 {
-		b.WriteString(table(s, []string{"FAILED RUN (UTC)", "TASKS", "MESSAGE"}, rows))
+		b.WriteString(table(s, []string{"FAILED RUN", "TASKS", "MESSAGE"}, rows))
 	}
 	if n := len(r.Failures) - len(rows); n > 0 {
 		fmt.Fprintf(&b, "%s failed, and what was missing has arrived since.\n", Plural(n, "run"))

@@ -375,11 +375,15 @@ func Times(n uint32) string {
 	return fmt.Sprintf("%d times", n)
 }
 
+// Zone is the time zone of the times in texts. JSON and YAML do not use it. A program may set it once, when it starts.
+// Agents leave it alone, because their texts are read elsewhere.
+var Zone = time.UTC
+
 func stamp(t *time.Time) string {
 	if t == nil {
 		return ""
 	}
-	return t.UTC().Format("2006-01-02 15:04:05Z")
+	return t.In(Zone).Format("2006-01-02 15:04:05Z07:00")
 }
 
 func asOf(t *time.Time) string {

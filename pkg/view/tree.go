@@ -214,7 +214,7 @@ func (f *foldedGroups) text() string {
 
 func (p Picture) groupRow(at placed) []cell {
 	g := at.group
-	name := g.Group
+	name := nonEmptyJoin(g.Group, " ", g.DisplayName)
 	if up := parentPath(g.Group); g.Parent != "" && g.Parent != up {
 		name += " (attached to " + g.Parent + ")"
 	}

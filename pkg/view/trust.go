@@ -23,5 +23,5 @@ type SigningKeys struct {
 func (k SigningKeys) Text(Style) string {
 	return fmt.Sprintf("%s has version %d of the signing keys, valid until %s: %s\n"+
 		"Copy it to all agents of headquarters (trust.key), and %s to every site (trust.root).\n",
-		k.Key, k.Version, k.NotAfter.Format(time.DateOnly), strings.Join(k.Valid, ", "), k.Root)
+		k.Key, k.Version, k.NotAfter.In(Zone).Format(time.DateOnly), strings.Join(k.Valid, ", "), k.Root)
 }

@@ -105,7 +105,7 @@ func (v ImageVersion) text(beside ImageVersion) string {
 		text = strings.TrimPrefix(text+" "+digest, " ")
 	}
 	if v.Created != nil {
-		text += ", " + v.Created.UTC().Format("2006-01-02")
+		text += ", " + v.Created.In(Zone).Format("2006-01-02")
 	}
 	return text
 }
