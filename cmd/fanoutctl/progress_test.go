@@ -50,7 +50,7 @@ func TestRolloutLog_Short(t *testing.T) {
 			time.Sleep(10 * time.Second)
 		}
 		text := log.String()
-		if strings.Count(text, "\n") > 17 || !strings.Contains(text, "hq/g1: failed") || !strings.Contains(text, "7f3a9c: succeeded") {
+		if strings.Count(text, "\n") > 17 || !strings.Contains(text, "hq/g1: failed") || !strings.Contains(text, "7f3a9c2e4b: succeeded") {
 			t.Error(text)
 		}
 	})

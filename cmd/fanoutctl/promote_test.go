@@ -26,7 +26,7 @@ type rolloutsStream = grpc.ServerStreamingServer[adminv1.RolloutsResponse]
 // release returns a rollout with one wave of two groups.
 func release(phase string, groups ...string) *catalogv1.Rollout {
 	r := &catalogv1.Rollout{
-		Id: "7f3a9c", Phase: phase, Actor: "ann", Started: timestamppb.New(timestamp),
+		Id: "7f3a9c2e4b", Phase: phase, Actor: "ann", Started: timestamppb.New(timestamp),
 		Items: []*catalogv1.RolloutItem{{Repository: "prod/web", Tag: "stable", SourceRepository: "prod/web", SourceTag: "2.0", Target: &catalogv1.Descriptor{Digest: digestA}}},
 		Plan:  &catalogv1.Plan{Waves: []*catalogv1.Wave{{Name: "all", Groups: []string{"hq", "hq/a"}, MaxConcurrent: 1, OnFailure: "pause", OnOffline: "skip"}}},
 		Waves: []*catalogv1.RolloutWave{{Name: "all", Phase: "running"}},
@@ -113,7 +113,7 @@ func TestPromote_Asks(t *testing.T) {
 			continue
 		}
 		// The rollout uses the digests that were shown, even if someone pushes in between.
-		if r.code != 0 || len(asked) != 2 || asked[1].GetDryRun() || !slices.Equal(asked[1].GetRefs(), []string{"prod/web:2.0@" + digestA}) || !strings.Contains(r.out, "7f3a9c") {
+		if r.code != 0 || len(asked) != 2 || asked[1].GetDryRun() || !slices.Equal(asked[1].GetRefs(), []string{"prod/web:2.0@" + digestA}) || !strings.Contains(r.out, "7f3a9c2e4b") {
 			t.Errorf("%q: %v: %+v", tc.typed, asked, r)
 		}
 	}
@@ -163,10 +163,10 @@ func TestPromote_Usage(t *testing.T) {
 		{"promote web:2.0 --to prod/web:1 --yes", "not a repository", exitUsage},
 		{"promote web:2.0 --plan " + bad + " --yes", "bad.yaml:4: unknown key spec.waves[0].gruops", exitFailed},
 		{"promote web:2.0 --plan " + dir + "/none.yaml --yes", "no such file", exitFailed},
-		{"rollout abort 7f3a9c", "--yes", exitUsage},
-		{"rollout rollback 7f3a9c", "--yes", exitUsage},
-		{"rollout skip 7f3a9c", "GROUP", exitUsage},
-		{"rollout approve 7f3a9c hq", "hq", exitUsage},
+		{"rollout abort 7f3a9c2e4b", "--yes", exitUsage},
+		{"rollout rollback 7f3a9c2e4b", "--yes", exitUsage},
+		{"rollout skip 7f3a9c2e4b", "GROUP", exitUsage},
+		{"rollout approve 7f3a9c2e4b hq", "hq", exitUsage},
 		{"freeze hq --until 3h", "reason", exitUsage},
 		{"freeze hq --reason r", "until", exitUsage},
 		{"freeze hq --reason r --until tomorrow", "neither a time nor a duration", exitUsage},
@@ -197,7 +197,7 @@ func TestPromote_Nothing(t *testing.T) {
 	}})
 	for args, code := range map[string]int{"": exitOK, "--dry-run": exitOK, "--wait": exitPartial} {
 		r := runCtl(t, append([]string{"--server", server, "promote", "prod/web:2.0", "--yes"}, strings.Fields(args)...)...)
-		if r.code != code || !strings.Contains(r.err, "rollout 7f3a9c has brought these images") || !strings.Contains(r.out, "hq/a") {
+		if r.code != code || !strings.Contains(r.err, "rollout 7f3a9c2e4b has brought these images") || !strings.Contains(r.out, "hq/a") {
 			t.Errorf("%s: %+v", args, r)
 		}
 	}
@@ -251,15 +251,15 @@ func TestPromote_Wait(t *testing.T) {
 	}{
 		{"succeeded", "", release("succeeded", "succeeded", "succeeded"), exitOK},
 		{"partial", "except for: hq/a", release("succeeded", "succeeded", "offline"), exitPartial},
-		{"failed", "7f3a9c is failed", release("failed", "failed"), exitFailed},
-		{"aborted", "7f3a9c is aborted", release("aborted"), exitFailed},
-		{"rolled back", "7f3a9c is rolled-back", release("rolled-back", "rolled-back"), exitFailed},
+		{"failed", "7f3a9c2e4b is failed", release("failed", "failed"), exitFailed},
+		{"aborted", "7f3a9c2e4b is aborted", release("aborted"), exitFailed},
+		{"rolled back", "7f3a9c2e4b is rolled-back", release("rolled-back", "rolled-back"), exitFailed},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			var asked []*adminv1.StartRolloutRequest
 			f := promoting(&asked)
 			f.rollouts = func(r *adminv1.RolloutsRequest, s rolloutsStream) error {
-				if r.GetId() != "7f3a9c" || !r.GetWatch() {
+				if r.GetId() != "7f3a9c2e4b" || !r.GetWatch() {
 					return status.Error(codes.NotFound, "no rollout "+r.GetId())
 				}
 				for _, x := range []*catalogv1.Rollout{release("running", "running"), release("running", "running"), tc.last} {
@@ -285,12 +285,12 @@ func TestPromote_Wait(t *testing.T) {
 				t.Errorf("lacking %v", lacking)
 			}
 			// Without a terminal, a watch prints a line for each change.
-			r = runCtl(t, "--server", server, "rollout", "watch", "7f3a9c")
-			if r.code != tc.code || strings.Count(r.out, "hq: running") != 1 || strings.Count(r.out, "rollout 7f3a9c: "+tc.last.Phase) != 1 {
+			r = runCtl(t, "--server", server, "rollout", "watch", "7f3a9c2e4b")
+			if r.code != tc.code || strings.Count(r.out, "hq: running") != 1 || strings.Count(r.out, "rollout 7f3a9c2e4b: "+tc.last.Phase) != 1 {
 				t.Errorf("%+v", r)
 			}
 			// With JSON, it prints a document for each change.
-			r = runCtl(t, "--server", server, "rollout", "watch", "7f3a9c", "-o", "json")
+			r = runCtl(t, "--server", server, "rollout", "watch", "7f3a9c2e4b", "-o", "json")
 			if r.code != tc.code || strings.Count(r.out, "\n") != 2 {
 				t.Errorf("%+v", r)
 			}
@@ -309,8 +309,8 @@ func TestPromote_WaitTimesOutOrIsInterrupted(t *testing.T) {
 		return s.Context().Err()
 	}
 	server := onSocket(t, f)
-	r := runCtl(t, "--server", server, "rollout", "watch", "7f3a9c", "--timeout", "300ms")
-	if r.code != exitTimeout || !strings.Contains(r.err, "is running and continues") || !strings.Contains(r.err, "fanoutctl rollout watch 7f3a9c") {
+	r := runCtl(t, "--server", server, "rollout", "watch", "7f3a9c2e4b", "--timeout", "300ms")
+	if r.code != exitTimeout || !strings.Contains(r.err, "is running and continues") || !strings.Contains(r.err, "fanoutctl rollout watch 7f3a9c2e4b") {
 		t.Errorf("%+v", r)
 	}
 	ctx, interrupt := context.WithCancel(t.Context())
@@ -321,7 +321,7 @@ func TestPromote_WaitTimesOutOrIsInterrupted(t *testing.T) {
 	}()
 	out.await(t, "wave all: running")
 	interrupt()
-	if c := <-code; c != exitInterrupted || !strings.Contains(errs.String(), "7f3a9c continues") {
+	if c := <-code; c != exitInterrupted || !strings.Contains(errs.String(), "7f3a9c2e4b continues") {
 		t.Errorf("exit code %d: %s", c, errs)
 	}
 }

@@ -74,10 +74,10 @@ func TestRelease_ApplyAgain(t *testing.T) {
 		code int
 		text string
 	}{
-		"running":           {exitOK, "applied before; its rollout 7f3a9c continues"},
-		"paused":            {exitOK, "its rollout 7f3a9c is paused; to see why, run: fanoutctl rollout show 7f3a9c; to continue it: fanoutctl rollout resume 7f3a9c"},
-		"awaiting-approval": {exitOK, "waits for approval; to decide, run: fanoutctl rollout approve 7f3a9c"},
-		"rolling-back":      {exitOK, "its rollout 7f3a9c is being rolled back"},
+		"running":           {exitOK, "applied before; its rollout 7f3a9c2e4b continues"},
+		"paused":            {exitOK, "its rollout 7f3a9c2e4b is paused; to see why, run: fanoutctl rollout show 7f3a9c2e4b; to continue it: fanoutctl rollout resume 7f3a9c2e4b"},
+		"awaiting-approval": {exitOK, "waits for approval; to decide, run: fanoutctl rollout approve 7f3a9c2e4b"},
+		"rolling-back":      {exitOK, "its rollout 7f3a9c2e4b is being rolled back"},
 		"succeeded":         {exitOK, "Nothing to do: release shop 2.0.0 has succeeded"},
 		"aborted":           {exitFailed, "--again"},
 	} {
@@ -138,7 +138,7 @@ func TestRelease_Status(t *testing.T) {
 		{"another file", "the last one is 1.9.0, whose rollout b1 is running", []*catalogv1.Rollout{newer}, exitNotEqual},
 		{"running", "release shop 2.0.0", []*catalogv1.Rollout{ofRelease(t, "running", "")}, exitNotEqual},
 		{"succeeded", "release shop 2.0.0", []*catalogv1.Rollout{ofRelease(t, "succeeded", "")}, exitOK},
-		{"rolled back", "7f3a9c is rolled-back", []*catalogv1.Rollout{ofRelease(t, "rolled-back", "")}, exitFailed},
+		{"rolled back", "7f3a9c2e4b is rolled-back", []*catalogv1.Rollout{ofRelease(t, "rolled-back", "")}, exitFailed},
 		{"followed", "A later release followed: 1.9.0", []*catalogv1.Rollout{newer, ofRelease(t, "succeeded", "")}, exitOK},
 	} {
 		server := onSocket(t, &fake{rollouts: known(tc.list...)})

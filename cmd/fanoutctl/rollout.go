@@ -27,7 +27,7 @@ pause, abort or roll it back. docs/rollouts.md describes the phases of a rollout
 problems.
 
 In place of an ID, you can write its first three or more characters, or a ref such as prod/web:live.
-A ref stands for its newest rollout.`,
+A ref stands for its newest rollout. It is refused if an older rollout of that ref is still active.`,
 		Example: `  fanoutctl rollout list
   fanoutctl rollout watch prod/web:live
   fanoutctl rollout rollback 7f3a9c --reason "login is slow"`,
@@ -97,14 +97,15 @@ func oneRollout(r *adminv1.RolloutsResponse, id string) (view.Rollout, error) {
 			return doc, nil
 		}
 	}
-	return view.Rollout{}, &advice.Problem{What: "rollout " + screen.Clean(id) + " does not exist", Err: errNoRollout,
+	return view.Rollout{}, &advice.Problem{What: "rollout " + screen.Clean(id) + " does not exist",
 		Hint: "To list the rollouts, run: fanoutctl rollout list"}
 }
 
 func (a *app) rolloutShowCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "show ID",
-		Short: "Show the waves and groups of a rollout",
+		Use:     "show ID",
+		Aliases: []string{"describe", "get"},
+		Short:   "Show the waves and groups of a rollout",
 		Long: `Show a rollout wave by wave: the state of its groups, what it waits for, and for how long. Groups
 with the same state are combined.
 
@@ -315,10 +316,14 @@ func (a *app) completeRollouts(which func(*catalogv1.Rollout) bool, groups bool)
 		}
 		var words []string
 		a.ask(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			r, err := rollouts(ctx, c, strings.Join(args, ""))
+			id, err := rolloutID(ctx, c, strings.Join(args, ""))
+			if err != nil {
+				return err
+			}
+			r, err := rollouts(ctx, c, id)
 			for _, x := range r.GetRollouts() {
 				switch {
-				case len(args) == 1 && x.GetId() == args[0]:
+				case len(args) == 1 && x.GetId() == id:
 					for _, g := range x.GetGroups() {
 						words = append(words, g.GetGroup())
 					}
@@ -328,6 +333,11 @@ func (a *app) completeRollouts(which func(*catalogv1.Rollout) bool, groups bool)
 						word += ": " + x.GetItems()[0].GetRepository() + ":" + x.GetItems()[0].GetTag()
 					}
 					words = append(words, word)
+					for _, it := range x.GetItems() {
+						if ref := it.GetRepository() + ":" + it.GetTag(); start != "" && !slices.Contains(words, ref) {
+							words = append(words, ref)
+						}
+					}
 				}
 			}
 			return err

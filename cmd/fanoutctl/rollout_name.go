@@ -2,55 +2,63 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// minPrefix is the length from which the start of an ID names a rollout.
-const minPrefix = 3
+// An ID has idLength characters. From minPrefix characters, its start names a rollout.
+const idLength, minPrefix = 10, 3
 
-var errNoRollout = errors.New("no such rollout")
-
-// talkAbout is talk for a command about one rollout, which is named by its ID, by the start of that, or by one of its refs.
-// A ref stands for its newest rollout.
+// talkAbout is talk for a command about one rollout, which is named as rolloutID accepts it.
 func (a *app) talkAbout(ctx context.Context, name string, f func(ctx context.Context, c *client.Client, id string) error) error {
 	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
-		var unknown error
-		isRef := strings.ContainsAny(name, ":/")
-		if !isRef {
-			unknown = f(ctx, c, name)
-			if status.Code(unknown) != codes.NotFound && !errors.Is(unknown, errNoRollout) || len(name) < minPrefix {
-				return unknown
-			}
-		} else {
-			unknown = &advice.Problem{What: "no rollout has the ref " + view.Clean(name), Hint: "To list the rollouts, run: fanoutctl rollout list"}
-		}
-		list, err := listRollouts(ctx, c, true)
+		id, err := rolloutID(ctx, c, name)
 		if err != nil {
 			return err
 		}
-		var ids []string
-		for _, r := range view.RolloutsOf(list).Rollouts {
-			has := slices.ContainsFunc(r.Refs, func(x view.RolloutRef) bool { return x.Ref == name || x.Source == name })
-			if has && ids == nil || !isRef && strings.HasPrefix(r.ID, name) {
-				ids = append(ids, r.ID)
-			}
-		}
-		switch {
-		case len(ids) == 0 || slices.Contains(ids, name):
-			return unknown
-		case len(ids) > 1:
-			return wrongUsage(fmt.Sprintf("the IDs of %d rollouts begin with %s", len(ids), name), "Use one of: "+strings.Join(ids, ", "))
-		}
-		return f(ctx, c, ids[0])
+		return f(ctx, c, id)
 	})
+}
+
+// rolloutID returns the ID for an ID, its start, a ref or a repository. It reads the archive only if no recent rollout
+// matches. An unknown ID is returned as it is, for the agent to refuse.
+func rolloutID(ctx context.Context, c *client.Client, name string) (string, error) {
+	isRef := strings.ContainsAny(name, ":/")
+	if !isRef && (len(name) < minPrefix || len(name) >= idLength) {
+		return name, nil
+	}
+	for _, archived := range []bool{false, true} {
+		list, err := listRollouts(ctx, c, archived)
+		if err != nil {
+			return "", err
+		}
+		switch ids := rolloutsNamed(view.RolloutsOf(list).Rollouts, name); {
+		case len(ids) == 1:
+			return ids[0], nil
+		case len(ids) > 1:
+			return "", wrongUsage(fmt.Sprintf("%s matches %d rollouts", name, len(ids)), "Use one of: "+view.Clean(firstOf(ids)))
+		}
+	}
+	if isRef {
+		return "", &advice.Problem{What: "no rollout has the ref " + name, Hint: "To list the rollouts, run: fanoutctl rollout list"}
+	}
+	return name, nil
+}
+
+// rolloutsNamed returns the IDs that a name may mean. For a ref these are the newest rollout, and all that are active.
+func rolloutsNamed(newestFirst []view.RolloutSummary, name string) (ids []string) {
+	named := func(x view.RolloutRef) bool {
+		return x.Ref == name || x.Source == name || strings.Contains(name, "/") && strings.HasPrefix(x.Ref, name+":")
+	}
+	for _, r := range newestFirst {
+		if strings.HasPrefix(r.ID, name) || slices.ContainsFunc(r.Refs, named) && (ids == nil || r.Ended == nil) {
+			ids = append(ids, r.ID)
+		}
+	}
+	return ids
 }

@@ -61,8 +61,8 @@ func TestRolloutList_Parts(t *testing.T) {
 func TestRollout_Shape(t *testing.T) {
 	server := onSocket(t, &fake{rollouts: known(release("running", "running"))})
 	for args, want := range map[string][]string{
-		"rollout list":        {"schemaVersion asOf rollouts", "rollouts:id refs phase wave started"},
-		"rollout show 7f3a9c": {"schemaVersion id refs phase wave started waves sites steps", "refs:ref digest", "waves:name phase groups", "waves/groups:group phase reason"},
+		"rollout list":            {"schemaVersion asOf rollouts", "rollouts:id refs phase wave started"},
+		"rollout show 7f3a9c2e4b": {"schemaVersion id refs phase wave started waves sites steps", "refs:ref digest", "waves:name phase groups", "waves/groups:group phase reason"},
 	} {
 		r := runCtl(t, append([]string{"--server", server, "-o", "json"}, strings.Fields(args)...)...)
 		var doc map[string]any
@@ -96,14 +96,14 @@ func TestRollout_Steer(t *testing.T) {
 	server := onSocket(t, &fake{rollouts: known(release("running", "running")), steer: func(r *adminv1.SteerRolloutRequest) (*adminv1.SteerRolloutResponse, error) {
 		asked = append(asked, proto.CloneOf(r))
 		if r.GetReason() == "no" {
-			return nil, status.Error(codes.FailedPrecondition, "rollout 7f3a9c waits for no approval")
+			return nil, status.Error(codes.FailedPrecondition, "rollout 7f3a9c2e4b waits for no approval")
 		}
 		if r.GetReason() == "again" {
-			return &adminv1.SteerRolloutResponse{Rollout: release("paused", "running"), Unchanged: "rollout 7f3a9c is paused: lunch"}, nil
+			return &adminv1.SteerRolloutResponse{Rollout: release("paused", "running"), Unchanged: "rollout 7f3a9c2e4b is paused: lunch"}, nil
 		}
 		return &adminv1.SteerRolloutResponse{Rollout: release("paused", "running")}, nil
 	}})
-	if r := runCtl(t, "--server", server, "rollout", "pause", "7f3a9c", "--reason", "again"); r.code != 0 || r.err != "Nothing was changed: rollout 7f3a9c is paused: lunch.\n" {
+	if r := runCtl(t, "--server", server, "rollout", "pause", "7f3a9c2e4b", "--reason", "again"); r.code != 0 || r.err != "Nothing was changed: rollout 7f3a9c2e4b is paused: lunch.\n" {
 		t.Errorf("%+v", r)
 	}
 	for args, want := range map[string]*adminv1.SteerRolloutRequest{
@@ -124,20 +124,20 @@ func TestRollout_Steer(t *testing.T) {
 			t.Errorf("%s: %v: %+v", args, asked, r)
 		}
 	}
-	if r := runCtl(t, "--server", server, "rollout", "rollback", "7f3a9c", "--frozen", "--yes"); !strings.Contains(r.err, "Frozen groups keep their tags") {
+	if r := runCtl(t, "--server", server, "rollout", "rollback", "7f3a9c2e4b", "--frozen", "--yes"); !strings.Contains(r.err, "Frozen groups keep their tags") {
 		t.Errorf("an older version does not know --frozen: %+v", r)
 	}
-	if r := runCtl(t, "--server", server, "rollout", "approve", "7f3a9c", "--reason", "no"); r.code != exitFailed || !strings.Contains(r.err, "waits for no approval") {
+	if r := runCtl(t, "--server", server, "rollout", "approve", "7f3a9c2e4b", "--reason", "no"); r.code != exitFailed || !strings.Contains(r.err, "waits for no approval") {
 		t.Errorf("%+v", r)
 	}
 	// Commands that are hard to undo show the rollout and ask for confirmation.
-	for verb, question := range map[string]string{"abort": "Abort rollout 7f3a9c?", "rollback": "Roll back rollout 7f3a9c?"} {
+	for verb, question := range map[string]string{"abort": "Abort rollout 7f3a9c2e4b?", "rollback": "Roll back rollout 7f3a9c2e4b?"} {
 		asked = nil
-		r := runTyping(t, "n\n", "--server", server, "rollout", verb, "7f3a9c")
+		r := runTyping(t, "n\n", "--server", server, "rollout", verb, "7f3a9c2e4b")
 		if r.code != exitFailed || len(asked) != 0 || !strings.Contains(r.err, question) || !strings.Contains(r.err, "prod/web:stable") || !strings.Contains(r.err, "the rollout was not changed") {
 			t.Errorf("%s: %v: %+v", verb, asked, r)
 		}
-		if r := runTyping(t, "y\n", "--server", server, "rollout", verb, "7f3a9c"); r.code != 0 || len(asked) != 1 {
+		if r := runTyping(t, "y\n", "--server", server, "rollout", verb, "7f3a9c2e4b"); r.code != 0 || len(asked) != 1 {
 			t.Errorf("%s: %v: %+v", verb, asked, r)
 		}
 	}
@@ -202,11 +202,11 @@ func TestRollout_RollbackToHalfARelease(t *testing.T) {
 	server := onSocket(t, &fake{rollouts: func(_ *adminv1.RolloutsRequest, s rolloutsStream) error {
 		return s.Send(&adminv1.RolloutsResponse{Rollouts: []*catalogv1.Rollout{release(phase)}, HalfWay: []string{"r1"}})
 	}})
-	if r := runTyping(t, "n\n", "--server", server, "rollout", "rollback", "7f3a9c"); !strings.Contains(r.err, "had rollout r1, which did not reach all, return to its images") {
+	if r := runTyping(t, "n\n", "--server", server, "rollout", "rollback", "7f3a9c2e4b"); !strings.Contains(r.err, "had rollout r1, which did not reach all, return to its images") {
 		t.Errorf("%+v", r)
 	}
 	phase = "rolled-back"
-	if r := runCtl(t, "--server", server, "rollout", "show", "7f3a9c"); !strings.Contains(r.out, "run: fanoutctl rollout rollback r1") {
+	if r := runCtl(t, "--server", server, "rollout", "show", "7f3a9c2e4b"); !strings.Contains(r.out, "run: fanoutctl rollout rollback r1") {
 		t.Errorf("%+v", r)
 	}
 }
@@ -234,8 +234,8 @@ func TestRollout_WatchGoesOnWhenAgentRestarts(t *testing.T) {
 		}
 		return status.Error(codes.Unavailable, "stopping")
 	}})
-	r := runCtl(t, "--server", server, "rollout", "watch", "7f3a9c")
-	if r.code != exitOK || calls.Load() != 2 || !strings.Contains(r.err, "retrying") || !strings.Contains(r.out, "rollout 7f3a9c: succeeded") {
+	r := runCtl(t, "--server", server, "rollout", "watch", "7f3a9c2e4b")
+	if r.code != exitOK || calls.Load() != 2 || !strings.Contains(r.err, "retrying") || !strings.Contains(r.out, "rollout 7f3a9c2e4b: succeeded") {
 		t.Errorf("%d calls: %+v", calls.Load(), r)
 	}
 }
@@ -252,11 +252,11 @@ func TestRollout_WatchDrawsOnATerminal(t *testing.T) {
 	out, errs := newLocked(), newLocked()
 	a := newApp(strings.NewReader(""), out, errs, func(string) string { return "" })
 	a.out = screen.Fixed(80, 40, false)
-	if code := a.run(t.Context(), []string{"--server", server, "rollout", "watch", "7f3a9c"}); code != exitOK {
+	if code := a.run(t.Context(), []string{"--server", server, "rollout", "watch", "7f3a9c2e4b"}); code != exitOK {
 		t.Fatalf("%d: %s", code, errs)
 	}
 	// The second update overwrites the first, and skips lines that are unchanged.
-	if text := out.String(); strings.Count(text, "rollout 7f3a9c") != 2 || strings.Count(text, "\x1b[8A") != 1 {
+	if text := out.String(); strings.Count(text, "rollout 7f3a9c2e4b") != 2 || strings.Count(text, "\x1b[8A") != 1 {
 		t.Errorf("%q", text)
 	}
 }
@@ -268,13 +268,13 @@ func TestRollout_Completion(t *testing.T) {
 		return &adminv1.PoliciesResponse{Policies: []*catalogv1.Policy{{Name: "releases"}, {Name: "hotfix"}}}, nil
 	}})
 	for args, want := range map[string]string{
-		"rollout show ":         "7f3a9c\trunning: prod/web:stable 00ff12\tsucceeded: prod/web:stable",
-		"rollout pause ":        "7f3a9c\trunning: prod/web:stable",
-		"rollout resume ":       "",
-		"rollout rollback 7":    "7f3a9c\trunning: prod/web:stable",
-		"rollout skip 7f3a9c h": "hq hq/a",
-		"rollout pause 7f3a9c ": "",
-		"policy delete hotfix ": "releases",
+		"rollout show ":             "7f3a9c2e4b\trunning: prod/web:stable 00ff12\tsucceeded: prod/web:stable",
+		"rollout pause ":            "7f3a9c2e4b\trunning: prod/web:stable",
+		"rollout resume ":           "",
+		"rollout rollback 7":        "7f3a9c2e4b\trunning: prod/web:stable",
+		"rollout skip 7f3a9c2e4b h": "hq hq/a",
+		"rollout pause 7f3a9c2e4b ": "",
+		"policy delete hotfix ":     "releases",
 	} {
 		r := runCtl(t, append([]string{"__complete", "--server", server}, strings.Split(args, " ")...)...)
 		words, _, _ := strings.Cut(r.out, ":4")
@@ -384,7 +384,7 @@ func TestRollback_Wait(t *testing.T) {
 				return known(tc.last)(r, s)
 			},
 		})
-		r := runCtl(t, "--server", server, "rollout", "rollback", "7f3a9c", "--yes", "--wait", "-o", "json")
+		r := runCtl(t, "--server", server, "rollout", "rollback", "7f3a9c2e4b", "--yes", "--wait", "-o", "json")
 		if r.code != tc.code || !json.Valid([]byte(r.out)) {
 			t.Errorf("%v: %+v", tc.last, r)
 		}

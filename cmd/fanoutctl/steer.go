@@ -108,6 +108,9 @@ func (a *app) steerCommand(s steer) *cobra.Command {
 				return wrongUsage("confirmation is required, but this is not a terminal", "To "+strings.Replace(s.verb, "rollback", "roll back", 1)+" without confirmation, use --yes.")
 			}
 			return a.talkAbout(cmd.Context(), args[0], func(ctx context.Context, c *client.Client, id string) error {
+				if id != args[0] {
+					fmt.Fprintf(a.stderr, "%s names rollout %s.\n", screen.Clean(args[0]), screen.Clean(id))
+				}
 				if req.Id = id; s.asks != "" && !yes {
 					if err := a.confirmSteer(ctx, c, s, req.GetId()); err != nil {
 						return err

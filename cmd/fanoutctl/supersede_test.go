@@ -45,11 +45,11 @@ func TestRolloutContinue(t *testing.T) {
 		return &adminv1.SteerRolloutResponse{Rollout: release("running", "running")}, nil
 	}})
 	for _, args := range []string{"", "--past window", "--reason x", "--past window --reason="} {
-		if r := runCtl(t, append([]string{"--server", server, "rollout", "continue", "7f3a9c"}, strings.Fields(args)...)...); r.code != exitUsage {
+		if r := runCtl(t, append([]string{"--server", server, "rollout", "continue", "7f3a9c2e4b"}, strings.Fields(args)...)...); r.code != exitUsage {
 			t.Errorf("%q: %+v", args, r)
 		}
 	}
-	r := runCtl(t, "--server", server, "rollout", "continue", "7f3a9c", "--past", "window", "--reason", "urgent")
+	r := runCtl(t, "--server", server, "rollout", "continue", "7f3a9c2e4b", "--past", "window", "--reason", "urgent")
 	if r.code != 0 || asked.GetVerb() != "continue" || asked.GetPast() != "window" || asked.GetReason() != "urgent" {
 		t.Errorf("%v: %+v", asked, r)
 	}

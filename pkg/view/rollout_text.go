@@ -528,8 +528,9 @@ func (r RolloutSummary) title() (text string) {
 	all := slices.Concat(r.Refs, r.Unchanged)
 	if len(all) > 0 {
 		text = all[0].Ref
-		if source := all[0].Source; source != "" && source != text && r.Release == nil {
-			text += " (" + strings.TrimPrefix(source, text[:strings.LastIndex(text, ":")+1]) + ")"
+		repository, tag, _ := strings.Cut(text, ":")
+		if _, version, _ := strings.Cut(all[0].Source, ":"); version != "" && version != tag && r.Release == nil {
+			text += " (" + strings.TrimPrefix(Clean(all[0].Source), repository+":") + ")"
 		}
 	}
 	if n := len(all); n > 1 {
