@@ -110,7 +110,7 @@ var actions = map[string]string{
 	"rollout retry": "SteerRollout", "rollout abort": "SteerRollout", "rollout rollback": "SteerRollout",
 	"conflicts settle": "SettleConflict", "deletions allow": "AllowDeletions", "deletions restore": "RestoreDeletions",
 	"policy apply": "SetPolicies", "policy delete": "SetPolicies", "plan apply": "SetPlan", "plan delete": "SetPlan", "release apply": "StartRollout", "release diff": "StartRollout",
-	"apply": "SetBudgets", "budget apply": "SetBudgets", "budget delete": "SetBudgets", "budget override": "OverrideRate",
+	"apply": "SetGroupConfigs", "budget apply": "SetBudgets", "budget delete": "SetBudgets", "budget override": "OverrideRate",
 	"access apply": "SetAccess", "access delete": "SetAccess",
 	"freeze": "SetFreeze", "thaw": "SetFreeze", "verify --repair": "Verify", "unpublish --purge": "Purge",
 	"member add": "AddMember", "member remove": "RemoveMember", "member lead": "Lead", "group forget": "ForgetGroup",

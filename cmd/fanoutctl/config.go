@@ -60,8 +60,9 @@ func (d viewDoc) Text(view.Style) string {
 
 func (a *app) configContextsCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "contexts",
-		Short: "List the contexts; * marks the current one",
+		Use:     "contexts",
+		Aliases: []string{"list", "ls", "get-contexts"},
+		Short:   "List the contexts; * marks the current one",
 		Long: `List the contexts in the configuration file. The current context is used unless you set --server,
 FANOUT_SERVER or --context.`,
 		Example:           `  fanoutctl config contexts -o json`,

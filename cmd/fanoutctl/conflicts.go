@@ -35,7 +35,10 @@ delivers one of them. The other one is kept and listed here until you resolve th
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE:              list,
 	}
-	cmd.AddCommand(a.settleCommand())
+	cmd.AddCommand(a.settleCommand(), &cobra.Command{
+		Use: "list", Short: "List the conflicts", Long: cmd.Long, Example: "  fanoutctl conflicts list -o json",
+		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions, RunE: list,
+	})
 	return cmd
 }
 

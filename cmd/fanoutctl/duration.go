@@ -23,5 +23,5 @@ func (d durationValue) Set(text string) error {
 func durationFlag(flags *pflag.FlagSet, to *time.Duration, name, help string) {
 	flags.DurationVar(to, name, 0, help)
 	f := flags.Lookup(name)
-	f.Value, f.DefValue = durationValue{f.Value}, "0" // the help leaves that out
+	f.Value = durationValue{f.Value}
 }

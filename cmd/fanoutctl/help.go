@@ -12,39 +12,42 @@ import (
 // dailyCommands is the title of the commands with which the help begins.
 const dailyCommands = "Daily Commands:"
 
+// helpWidth is the number of columns that the help of the program fits.
+const helpWidth = 80
+
 // habits has the commands for words that users know from kubectl, Helm and others.
 var habits = map[string]string{
 	"rollback": "rollout rollback", "approve": "rollout approve", "pause": "rollout pause", "resume": "rollout resume",
 	"ls": "images", "list": "images", "logs": "events", "health": "status", "create": "apply", "deploy": "promote",
-	"push": "publish", "delete": "unpublish",
+	"push": "publish", "delete": "unpublish", "group list": "tree", "group ls": "tree",
+	"config use-context": "config use", "config set-context": "config set", "config current-context": "config contexts",
 }
 
 // setRootHelp makes the help of the program begin with the daily commands. It lists the others by name only.
-func setRootHelp(root *cobra.Command) {
+func setRootHelp(root *cobra.Command, daily []*cobra.Command) {
 	usual := root.HelpFunc()
 	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
 		if cmd != root {
 			usual(cmd, args)
 			return
 		}
-		intro, connecting, _ := strings.Cut(root.Long, "\n\n")
-		w := root.OutOrStdout()
-		fmt.Fprintf(w, "%s\n\nUsage:\n  fanoutctl COMMAND [flags]\n", intro)
-		for _, group := range append(root.Groups(), &cobra.Group{Title: "Other Commands:"}) {
-			fmt.Fprintf(w, "\n%s\n", group.Title)
+		var b strings.Builder
+		b.WriteString("Usage: fanoutctl COMMAND [flags]\n\n" + dailyCommands + "\n")
+		for _, one := range daily {
+			fmt.Fprintf(&b, "  %-8s %s\n", one.Name(), one.Short)
+		}
+		for _, group := range append(root.Groups()[1:], &cobra.Group{Title: "Other Commands:"}) {
 			var names []string
 			for _, one := range root.Commands() {
-				if one.GroupID == group.ID && group.ID == dailyCommands {
-					fmt.Fprintf(w, "  %-8s %s\n", one.Name(), one.Short)
-				} else if one.GroupID == group.ID && one.IsAvailableCommand() {
+				if one.GroupID == group.ID && one.IsAvailableCommand() {
 					names = append(names, one.Name())
 				}
 			}
-			if names != nil {
-				fmt.Fprint(w, view.Fit("  "+strings.Join(names, ", ")+"\n", 80))
-			}
+			list := view.Fit("  "+strings.Join(names, ", ")+"\n", helpWidth)
+			b.WriteString("\n" + group.Title + "\n" + strings.ReplaceAll(list, "\n    ", "\n  "))
 		}
-		fmt.Fprintf(w, "\nFor more about a command, run: fanoutctl COMMAND --help\n\nExamples:\n%s\n\n%s\n\nFlags:\n%s",
-			root.Example, connecting, root.LocalFlags().FlagUsages())
+		fmt.Fprintf(&b, "\nFor more about a command, run: fanoutctl COMMAND --help\n\nExamples:\n%s\n\n%s\n\nFlags:\n%s",
+			root.Example, root.Long, root.LocalFlags().FlagUsagesWrapped(helpWidth))
+		fmt.Fprint(root.OutOrStdout(), view.Fit(b.String(), helpWidth))
 	})
 }

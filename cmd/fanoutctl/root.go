@@ -96,21 +96,23 @@ func (a *app) root() *cobra.Command {
 		Use:     "fanoutctl",
 		Short:   "Manage a fanout fabric",
 		Version: clientVersion(),
-		Long: `fanoutctl manages a fanout fabric through one of its agents (fanoutd). An agent answers for its own
-group and the groups below it. To see the whole fabric, connect to an agent at headquarters.
+		Long: `fanoutctl manages a fanout fabric through one of its agents (fanoutd). An agent
+answers for its own group and the groups below it. To see the whole fabric,
+connect to an agent at headquarters.
 
 The address of the agent is the first of these that is set:
   1. the flag --server
   2. the environment variable FANOUT_SERVER
-  3. the current context in ~/.config/fanout/config.yaml (see "fanoutctl config")
+  3. the current context in ~/.config/fanout/config.yaml ("fanoutctl config")
   4. the socket /run/fanoutd/fanoutd.sock
-An agent on another machine requires TLS. Name its files with --tls-cert, --tls-key and --tls-ca, or
-with FANOUT_TLS_CERT, FANOUT_TLS_KEY and FANOUT_TLS_CA, or use a context that has them. The trust
-domain is read from these files, unless you set --trust-domain or FANOUT_TRUST_DOMAIN.
-With --tls-ca alone, you log in instead of showing a certificate: see "fanoutctl login".
+An agent on another machine requires TLS. Name its files with --tls-cert,
+--tls-key and --tls-ca, or with FANOUT_TLS_CERT, FANOUT_TLS_KEY and
+FANOUT_TLS_CA, or use a context that has them. The trust domain is read from
+these files, unless you set --trust-domain or FANOUT_TRUST_DOMAIN. With --tls-ca
+alone, you log in instead of showing a certificate: see "fanoutctl login".
 
-Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only, 4 sites differ,
-5 timeout, 130 interrupted.`,
+Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only,
+4 sites differ, 5 timeout, 130 interrupted.`,
 		Example: `  fanoutctl status
   fanoutctl publish team/app:1.4 --wait
   fanoutctl where team/app:1.4 -o json`,
@@ -119,6 +121,10 @@ Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only, 4
 		Args:          noArgs,
 		RunE:          func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
+			if a.flags.output == "wide" { // as in kubectl
+				a.flags.output = "table"
+				_ = cmd.Flags().Set("wide", "true") // a command without that flag shows all columns anyway
+			}
 			formats := append([]string{"table", "json", "yaml"}, strings.Fields(cmd.Annotations[moreFormats])...)
 			if !slices.Contains(formats, a.flags.output) {
 				return fmt.Errorf("--output %q is not valid: use %s or %s", a.flags.output,
@@ -146,7 +152,8 @@ Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only, 4
 	f.StringVar(&a.flags.tls.TrustDomain, "trust-domain", "", "trust domain of the fabric; by default that of the certificate ($FANOUT_TRUST_DOMAIN)")
 	a.completeFlag(root, "output", fixedCompletion("table", "json", "yaml"))
 	a.completeFlag(root, "context", a.completeContexts)
-	for _, group := range a.commands() {
+	groups := a.commands()
+	for _, group := range groups {
 		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title})
 		for _, cmd := range group.commands {
 			cmd.GroupID = group.title
@@ -156,7 +163,7 @@ Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only, 4
 	root.AddCommand(a.otherCommands()...)
 	root.InitDefaultCompletionCmd()
 	describeCompletion(root)
-	setRootHelp(root)
+	setRootHelp(root, groups[0].commands)
 	completePaths(root)
 	readDecimals(root)
 	a.noteStart(root)
@@ -175,7 +182,10 @@ func describeCompletion(root *cobra.Command) {
 }
 
 // flagError says in plain words which value of a flag is not valid.
-func flagError(_ *cobra.Command, err error) error {
+func flagError(cmd *cobra.Command, err error) error {
+	if given := cmd.Flags().Args(); len(given) > 0 && cmd.HasAvailableSubCommands() {
+		return noArgs(cmd, given) // the flag belongs to the command that was meant
+	}
 	if number := new(strconv.NumError); errors.As(err, &number) {
 		text := fmt.Sprintf("%q is not a valid number", number.Num)
 		if number.Func == "ParseBool" {
@@ -234,8 +244,8 @@ func noArgs(cmd *cobra.Command, args []string) error {
 	if cmd.HasAvailableSubCommands() {
 		cmd.SuggestionsMinimumDistance = 2
 		text := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
-		if other := habits[args[0]]; other != "" && !cmd.HasParent() {
-			text += fmt.Sprintf("; did you mean %q?", other)
+		if other := habits[strings.TrimPrefix(cmd.CommandPath()+" "+args[0], "fanoutctl ")]; other != "" {
+			text += fmt.Sprintf("; did you mean %q?", "fanoutctl "+other)
 		} else if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 			text += fmt.Sprintf("; did you mean %q?", near[0])
 		}

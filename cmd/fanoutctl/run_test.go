@@ -29,7 +29,7 @@ func TestUsage(t *testing.T) {
 		{"ca issue --ca-dir x --out y", "neither a site nor a user"},
 		{"ca issue --ca-dir x --out y --site a", "no group"},
 		{"ca issue --ca-dir x --out y --site a --user b", "use either --site or --user, not both"},
-		{"ca issue --ca-dir x --out y --user b --ttl 0d", "not a valid number of days"},
+		{"ca issue --ca-dir x --out y --user b --ttl 0d", "not a valid duration"},
 		{"config use", "the NAME of a context"},
 		{"config set x", "requires --server"},
 		{"config set x --server nowhere", "use HOST:PORT"},
