@@ -228,7 +228,10 @@ func operatorGoesFurther(t *testing.T, h *hostile) {
 			t.Errorf("%v in the own region: exit %d, %s", args, code, out)
 		}
 	}
-	h.refused(t, "bob", "hq-a", "role viewer", "tree")
+	h.refused(t, "bob", "hq-a", "role viewer", "tree", "hq")
+	for _, other := range []string{"hq", "hq/hn"} {
+		h.refused(t, "bob", "hq-a", "role viewer", "where", "app/web:1", "--group", other)
+	}
 	h.refused(t, "bob", "hq-a", "role admin", "access", "delete")
 }
 

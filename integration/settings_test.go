@@ -3,6 +3,7 @@ package integration
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -48,7 +49,7 @@ func TestSettingsAndStatus(t *testing.T) {
 	}
 	const example, nothing = "apply -f ../deploy/fabric", "Nothing to change"
 
-	soon("admin", "status", 0, "4 of 4 sites healthy")
+	soon("admin", "status", 3, "4 of 4 sites healthy", "no roles apply")
 	soon("admin", example+" --dry-run", 0, "Budget offices would be created", "+     - {days: Mon-Fri")
 	soon("ci", example, 1, "would no longer be an admin") // the last kind is refused, so none is changed
 	soon("admin", "get", 0, "No settings")
@@ -72,11 +73,36 @@ func TestSettingsAndStatus(t *testing.T) {
 	push(t, hq, "shop/web:1.4", image(t, 1<<10, 1))
 	soon("ci", "promote shop/web:1.4 --as live --plan asks --yes --timeout 1d", 0)
 	soon("admin", "status", 3, "Waiting for a person", "shop/web:live (1.4)", "fanoutctl rollout approve")
-	soon("release-manager", "rollout approve shop/web:live", 0)
 	var list view.Rollouts
 	hq.document(&list, append([]string{"rollout", "list"}, users["admin"]...)...)
+	soon("ci", "rollout pause "+list.Rollouts[0].ID[:4], 0, "names rollout") // its role covers only some repositories
+	soon("admin", "status", 3, "paused", "fanoutctl rollout show")
+	soon("ci", "rollout resume shop/web", 0)
+	soon("release-manager", "rollout approve shop/web:live", 0, "shop/web:live names rollout")
 	soon("admin", "rollout status "+list.Rollouts[0].ID[:4], 0, "succeeded")
 	soon("admin", "status", 0)
+
+	soon("admin", "links -o json", 0, `"bytesLastMonth"`)
+	soon("admin", "where shop/web:live --group nowhere", 1, "nowhere")
+	push(t, hq, "base/os:1", image(t, 1<<10, 2))
+	for _, ref := range []string{"shop/web:live", "base/os"} {
+		if out := soon("operator-south", "where "+ref, 0, "gd-a"); strings.Contains(out, "hn-a") || strings.Contains(out, "hq-a") {
+			t.Errorf("the operator sees other regions:\n%s", out)
+		}
+	}
+	eventually(t, "status at the province", func() error {
+		out, _, code := sites["gd-a"].says(append([]string{"status"}, users["operator-south"]...)...)
+		if code != 0 || !strings.Contains(string(out), "hq/guangdong: 2 of 2") {
+			return fmt.Errorf("exit code %d: %s", code, out)
+		}
+		return nil
+	})
+	ctl := exec.CommandContext(t.Context(), filepath.Join(binaries, "fanoutctl"),
+		append([]string{"--server", hq.fabric, "tree"}, users["admin"]...)...)
+	ctl.Env = append(os.Environ(), "TZ=Asia/Shanghai")
+	if out, err := ctl.Output(); err != nil || !strings.Contains(string(out), "+08:00") {
+		t.Errorf("with TZ: %v\n%s", err, out)
+	}
 
 	sites["hn-a"].stop()
 	soon("admin", "status", 3, "3 of 4 sites healthy", "fanoutctl describe hn-a")

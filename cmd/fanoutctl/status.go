@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/plan"
@@ -23,10 +25,10 @@ func (a *app) statusCommand() *cobra.Command {
 		Short: "Show whether all is well, and what to do if not",
 		Long: `Show what waits for a person, what is unhealthy, the active rollouts and the backlog, each with the
 command to run next. The exit code is 0 only if nothing waits for a person and all sites are healthy,
-as in "fanoutctl tree --unhealthy". Otherwise it is 3.
+as in "fanoutctl tree --unhealthy". Otherwise it is 3, or 1 if the agent's group has no root.
 
-With GROUP, show only the sites of that group and of those below it. If you may view only your own
-region, that is the default. Rollouts and conflicts are shown for the whole fabric, at headquarters.`,
+With GROUP, show only that group and those below it. If you may view only your own region, that is
+the default. Rollouts and conflicts are shown only for the whole fabric, at headquarters.`,
 		Example:           "  fanoutctl status\n  fanoutctl status hq/guangdong -o json",
 		Args:              args(0, 1, "at most one GROUP"),
 		ValidArgsFunction: a.completeGroups,
@@ -36,12 +38,10 @@ region, that is the default. Rollouts and conflicts are shown for the whole fabr
 				if err == nil {
 					err = a.print(doc)
 				}
-				if err == nil && noRoot == "" && !doc.Well() {
+				if err = cmp.Or(err, client.Partial(noRoot)); err == nil && !doc.Well() {
 					return &exitError{code: exitPartial}
-				} else if err != nil {
-					return err
 				}
-				return client.Partial(noRoot)
+				return err
 			})
 		},
 	}
@@ -60,7 +60,7 @@ func statusOf(ctx context.Context, c *client.Client, group string) (_ view.Statu
 		return view.Status{}, "", err
 	}
 	rollouts, conflicts, deletions := &adminv1.RolloutsResponse{}, &adminv1.ConflictsResponse{}, &adminv1.DeletionsResponse{}
-	if noRoot == "" && slices.ContainsFunc(tree.Groups, func(g view.Group) bool { return grouppath.Parent(g.Group) == "" }) {
+	if tree.WholeFabric() {
 		if rollouts, err = listRollouts(ctx, c, false); err == nil {
 			conflicts, err = client.Call(ctx, c.Conflicts, &adminv1.ConflictsRequest{})
 		}
@@ -97,5 +97,6 @@ func inRegion(ctx context.Context, c *client.Client, group *string, ask func() e
 		*group = regions[0]
 		return ask()
 	}
-	return wrongUsage("you may view several regions, but not all groups", "Name one of them: "+view.Clean(strings.Join(regions, ", ")))
+	return &advice.Problem{What: "permission denied: you may view several regions, but not all groups", Err: err,
+		Hint: "Name one of them: " + view.Clean(strings.Join(regions, ", "))}
 }

@@ -312,7 +312,11 @@ func (d Deletions) Text(s Style) string {
 		}
 		parts = append(parts, table(s, []string{"REF", "WOULD BE REMOVED AT", "DIGEST"}, rows))
 	}
-	for _, w := range d.Subscriptions {
+	for i, w := range d.Subscriptions {
+		if i == maxTodos {
+			parts = append(parts, "The subscription also waits in "+Plural(len(d.Subscriptions)-i, "more group")+"; -o yaml lists all.\n")
+			break
+		}
 		text := "In " + w.Group + ", " + w.Summary + ".\n"
 		if w.Group != d.Group {
 			text += "To list the tags, run: fanoutctl deletions list --group " + w.Group + "\n"

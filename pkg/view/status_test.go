@@ -2,35 +2,114 @@ package view
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestStatus(t *testing.T) {
-	tree := Tree{Groups: []Group{{Group: "hq", State: "synced", Members: []Member{{Site: "hq-a", State: "synced"}}}}}
-	if d := StatusOf(tree, Rollouts{}, Conflicts{}, Deletions{}); !d.Well() || d.Text(Style{}) != "hq: 1 of 1 site healthy. No decision waits for a person.\n" {
-		t.Errorf("%+v", d)
-	}
-	for i := range 300 {
-		m := Member{Site: fmt.Sprint("city", i), State: "syncing", BytesLeft: 1 << 20}
-		switch {
-		case i == 0:
-			m.Disk = &Disk{Free: 1 << 20}
-		case i%10 == 0:
-			m.State, m.Reason = "unreachable", "no report"
+var statusNow = time.Date(2026, 11, 24, 8, 0, 0, 0, time.UTC)
+
+func groupOfOne(path string, m Member) Group {
+	return Group{Group: path, Parent: parentPath(path), State: m.State, Members: []Member{m}}
+}
+
+// TestStatus_LargeTree has 331 groups, of which 30 are away and 270 wait for a decision.
+func TestStatus_LargeTree(t *testing.T) {
+	tree := Tree{Groups: []Group{groupOfOne("hq", Member{Site: "hq-a", State: "conflict"})}}
+	for p := range 30 {
+		province := fmt.Sprint("hq/p", p)
+		tree.Groups = append(tree.Groups, groupOfOne(province, Member{Site: province[3:], State: "syncing", BytesLeft: 1 << 20}))
+		for c := range 10 {
+			m := Member{Site: fmt.Sprint("p", p, "c", c), State: "degraded", Cause: causeDeletion, ExactCause: causeSubscription}
+			if c == 9 {
+				m = Member{Site: m.Site, State: "unreachable", Reason: fmt.Sprintf("no report for %dm", p+5)}
+			}
+			tree.Groups = append(tree.Groups, groupOfOne(fmt.Sprint(province, "/c", c), m))
 		}
-		tree.Groups = append(tree.Groups, Group{Group: "hq/" + m.Site, Parent: "hq", State: m.State, Members: []Member{m}})
 	}
 	refs := []RolloutRef{{Ref: "prod/web:live", Source: "prod/web:1.4"}}
 	d := StatusOf(tree, Rollouts{Rollouts: []RolloutSummary{
 		{ID: "aaa", Phase: "awaiting-approval", Refs: refs, Wave: "cities", WaveNumber: 2, WaveCount: 2},
-		{ID: "bbb", Phase: "running", Refs: refs, Wave: "all", WaveNumber: 1, WaveCount: 1},
+		{ID: "bbb", Phase: "running", Refs: []RolloutRef{{Ref: "api:2", Source: "api:2"}}, Wave: "all", WaveNumber: 1, WaveCount: 1},
 		{ID: "ccc", Phase: "succeeded", Ended: new(time.Time)},
-	}}, Conflicts{Conflicts: []Conflict{{Ref: "app:1"}}}, Deletions{Deletions: []Deletion{{Ref: "app:2", State: "allowed"}}})
-	const want = `WANT`
-	if diff := cmp.Diff(want, d.Text(Style{})); diff != "" || d.Well() {
-		t.Errorf("%s\n%s", diff, d.Text(Style{}))
+	}}, Conflicts{Conflicts: []Conflict{{Ref: "app:1"}, {Ref: "app:1"}}}, Deletions{Deletions: []Deletion{{Ref: "app:2", State: "noted"}}})
+	const want = `hq: 30 of 331 sites healthy.
+
+Waiting for a person
+  prod/web:live (1.4): awaiting-approval, wave 2/2 cities
+    $ fanoutctl rollout approve aaa
+  app:1: two pushes to the same tag conflict
+    $ fanoutctl conflicts
+  hq/p0/c0, hq/p0/c1, hq/p0/c2 and 267 more: the changed subscription waits for
+    approval
+    $ fanoutctl deletions list --group hq/p0/c0
+
+Unhealthy
+  p0c9, p1c9, p2c9 and 27 more: unreachable (p0c9: no report for 5m)
+    $ fanoutctl tree --unhealthy
+
+Rollouts
+  api:2: running, wave 1/1 all
+    $ fanoutctl rollout watch bbb
+
+Backlog
+  30 sites: 30 MiB left
+    $ fanoutctl links
+`
+	if diff := cmp.Diff(want, Fit(d.Text(Style{}), 80)); diff != "" || d.Well() {
+		t.Error(diff)
+	}
+}
+
+// TestStatus_EachProblemCounts: each thing that the web page lists makes one item, whose command a regional operator may run.
+func TestStatus_EachProblemCounts(t *testing.T) {
+	status := func(change func(*Tree, *Member)) Status {
+		tree := Tree{AsOf: &statusNow, Groups: []Group{groupOfOne("hq/gd", Member{Site: "gd-a", State: "synced"})}}
+		change(&tree, &tree.Groups[0].Members[0])
+		return StatusOf(tree, Rollouts{}, Conflicts{}, Deletions{})
+	}
+	soon := new(statusNow.Add(time.Hour))
+	if d := status(func(_ *Tree, m *Member) { m.CertificateExpires, m.CertificateRenews = soon, true }); !d.Well() || d.WholeFabric {
+		t.Errorf("%+v", d)
+	}
+	for want, change := range map[string]func(*Tree, *Member){
+		"faults\n    $ fanoutctl tree hq/gd": func(_ *Tree, m *Member) { m.Faults = "x" },
+		"ca issue":                           func(_ *Tree, m *Member) { m.CertificateExpires = soon },
+		"has expired":                        func(_ *Tree, m *Member) { m.CertificateExpires = &statusNow },
+		"everybody can push":                 func(_ *Tree, m *Member) { m.RegistryOpen = true },
+		"publish --existing":                 func(_ *Tree, m *Member) { m.ExistingImages = 1 },
+		"1 B free":                           func(_ *Tree, m *Member) { m.Disk = &Disk{Free: 1} },
+		"tree hq/gd --unhealthy":             func(_ *Tree, m *Member) { m.State, m.Cause = "degraded", causeDeletion },
+		"access apply":                       func(t *Tree, _ *Member) { t.AccessOpenSince = &statusNow },
+		"not attached":                       func(t *Tree, _ *Member) { t.CutOff = &CutOff{Group: "hq/gd"} },
+		"hq/gd: degraded":                    func(t *Tree, _ *Member) { t.Groups[0].State = "degraded" },
+	} {
+		if d := status(change); len(d.Decisions)+len(d.Unhealthy) != 1 || !strings.Contains(d.Text(Style{}), want) {
+			t.Errorf("want one item with %q:\n%s", want, d.Text(Style{}))
+		}
+	}
+}
+
+func TestZone(t *testing.T) {
+	defer func(was *time.Location) { Zone = was }(Zone)
+	Zone = time.FixedZone("", 8*3600)
+	tree := Tree{AsOf: &statusNow}
+	var doc strings.Builder
+	err := JSON(&doc, tree, false)
+	if text := tree.Text(Style{}); err != nil || !strings.Contains(text, "2026-11-24 16:00:00+08:00") || !strings.Contains(doc.String(), "T08:00:00Z") {
+		t.Errorf("%v\n%s\n%s", err, text, &doc)
+	}
+}
+
+func TestTree_DisplayName(t *testing.T) {
+	g := groupOfOne("hq/shenzhen", Member{Site: "sz-a", State: "synced"})
+	g.DisplayName = "深圳"
+	text := Tree{Groups: []Group{g}}.Text(Style{Width: 80})
+	for _, want := range []string{"GROUP / SITE      STATE", "hq/shenzhen 深圳  synced", "  sz-a            synced"} {
+		if !strings.Contains(text, want) {
+			t.Errorf("no %q in\n%s", want, text)
+		}
 	}
 }

@@ -25,6 +25,8 @@ import (
 var documents = map[string]any{
 	"access can":                        view.Permission{},
 	"access list, access apply":         view.Access{},
+	"apply":                             view.Applied{},
+	"status":                            view.Status{},
 	"ca init, ca issue":                 view.Certificate{},
 	"ca revoke, ca unrevoke":            view.Revocation{},
 	"ca rotate":                         view.RotatedAuthority{},
