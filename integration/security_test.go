@@ -53,7 +53,7 @@ var attacks = map[string]func(t *testing.T, h *hostile){
 	"operator of a region: change images, or another region":                    operatorGoesFurther,
 	"publisher: change images of others, or approve their own rollout":          publisherGoesFurther,
 	"author of a plan: make headquarters fetch addresses inside of its network": planFetches,
-	"stolen province: make its cities show another image":                       provinceAttacks,
+	"stolen province: give its cities another image":                            provinceAttacks,
 	"thief of a certificate: use it after it is revoked":                        revokedGoesOn,
 	"malicious registry: deliver other content under a digest":                  registryLies,
 }

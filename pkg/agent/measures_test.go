@@ -60,18 +60,18 @@ func describedMetrics(t *testing.T) (*Agent, []string) {
 	return a, names
 }
 
-// TestMetrics: docs/monitoring.md lists each metric. The page, the alerts and the dashboard use no others.
+// TestMetrics: docs/reference/metrics.md lists each metric. The page, the alerts and the dashboard use no others.
 func TestMetrics(t *testing.T) {
 	a, names := describedMetrics(t)
-	page := metricsOnPage(t, "monitoring.md")
+	page := metricsOnPage(t, "reference/metrics.md")
 	for _, name := range names {
 		if !slices.Contains(page, name) {
-			t.Errorf("docs/monitoring.md does not list %s", name)
+			t.Errorf("docs/reference/metrics.md does not list %s", name)
 		}
 	}
 	for _, name := range page {
 		if !slices.Contains(names, name) {
-			t.Errorf("docs/monitoring.md lists %s, which no agent has", name)
+			t.Errorf("docs/reference/metrics.md lists %s, which no agent has", name)
 		}
 	}
 	for _, file := range []string{"deploy/prometheus/fanout.rules.yml", "deploy/grafana/fanout.json"} {
