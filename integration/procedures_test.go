@@ -16,7 +16,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
 
-// operated is a tree whose operator follows docs/operations.md.
+// operated is a tree whose operator follows docs/members.md and docs/backup.md.
 type operated struct {
 	t                    *testing.T
 	subnet, home, manual string
@@ -106,10 +106,11 @@ func TestProcedures_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	manual, err := os.ReadFile("../docs/operations.md")
+	members, err := os.ReadFile("../docs/members.md")
+	backup, backupErr := os.ReadFile("../docs/backup.md")
 	o := &operated{t: t, subnet: fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), 1+rand.IntN(250)), home: t.TempDir(),
-		manual: string(manual), sites: map[string]*machine{}, stop: map[string]func(){}}
-	o.must(err)
+		manual: string(members) + string(backup), sites: map[string]*machine{}, stop: map[string]func(){}}
+	o.must(errors.Join(err, backupErr))
 	_, err = o.at("hq-a").run(o.home, "fanoutctl", append([]string{"init", "--site", "hq-a"}, o.at("hq-a").flags()...)...)
 	o.must(err)
 	o.start("hq-a")
@@ -153,7 +154,7 @@ func TestProcedures_Long(t *testing.T) {
 }
 
 func (o *operated) backUp() {
-	line := o.commands("Disaster recovery")[0] + " --config "
+	line := o.commands("Back up headquarters")[0] + " --config "
 	for site, want := range map[string]string{"gd-a": "not headquarters", "hq-a": "only the agent on this machine"} {
 		_, err := o.try("gd-a", line+o.path(site, "etc/fanoutd.yaml"))
 		o.must(says(fmt.Sprint(err), want))

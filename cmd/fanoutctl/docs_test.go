@@ -177,7 +177,7 @@ func TestDocs_Causes(t *testing.T) {
 		known = append(known, m[1])
 	}
 	word := regexp.MustCompile("`([a-z]+(?:-[a-z]+)*)`")
-	for _, row := range rows(section(t, "operations.md", "Symptoms and causes")) {
+	for _, row := range rows(section(t, "reference/causes.md", "Symptoms and causes")) {
 		if len(row) != 3 || row[2] == "" {
 			t.Errorf("a row without a symptom, a cause and what to do: %q", row)
 			continue
@@ -191,13 +191,13 @@ func TestDocs_Causes(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, m := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(string(alerts), -1) {
-		if !strings.Contains(section(t, "operations.md", "Symptoms and causes"), "`"+m[1]+"`") {
+		if !strings.Contains(section(t, "reference/causes.md", "Symptoms and causes"), "`"+m[1]+"`") {
 			t.Errorf("alert %s is not in the table", m[1])
 		}
 	}
 	slices.Sort(known)
 	slices.Sort(listed)
 	if len(known) == 0 || !slices.Equal(known, listed) {
-		t.Errorf("causes that the agent has\n%q\ncauses in docs/operations.md\n%q", known, listed)
+		t.Errorf("causes that the agent has\n%q\ncauses in docs/reference/causes.md\n%q", known, listed)
 	}
 }

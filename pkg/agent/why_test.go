@@ -116,7 +116,7 @@ func knob(on func(*harbortest.Knobs, bool)) func(*harborTree) func() {
 	}
 }
 
-// refusals has the failures in docs/operations.md that a registry can cause, as Harbor answers them.
+// refusals has the failures in docs/reference/causes.md that a registry can cause, as Harbor answers them.
 var refusalsOfHarbor = []refusal{
 	{name: "quota", ref: "quota/app:1", turn: project("quota", harbortest.Project{Quota: 2048})},
 	{name: "missing-project", ref: "nobody/app:1", turn: knob(func(k *harbortest.Knobs, on bool) { k.NoProjectRight = on })},
