@@ -120,16 +120,12 @@ func TestPipelines(t *testing.T) {
 	}
 
 	dir := t.TempDir()
-	if _, err := exec.LookPath("jq"); err != nil {
-		t.Log("jq is not in PATH, so the release in waves is not run")
-	} else {
-		push("prod/web:2.0")
-		for i, block := range pipelinePage(t, "Release in waves", "```sh\n([^`]*)") {
-			if out := runJob(t, dir, block[1], env...); strings.Contains(out, "Error") {
-				t.Error("a command did not exit with 0")
-			}
-			served("prod/web:2.0", i == 0)
+	push("prod/web:2.0")
+	for i, block := range pipelinePage(t, "Release in waves", "```sh\n([^`]*)") {
+		if out := runJob(t, dir, block[1], env...); strings.Contains(out, "Error") {
+			t.Error("a command did not exit with 0")
 		}
+		served("prod/web:2.0", i == 0)
 	}
 
 	stop()

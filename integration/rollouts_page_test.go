@@ -10,8 +10,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // TestRolloutsPage types the commands of docs/rollouts.md at a terminal, in their order and with the files of the page.
@@ -22,7 +20,7 @@ func TestRolloutsPage(t *testing.T) {
 		t.Fatal(err)
 	}
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/guangdong"}, spec{name: "sz-a", group: "hq/guangdong/shenzhen"})
-	hq, dir, id, typed := sites["hq-a"], t.TempDir(), "", 0
+	hq, dir, typed := sites["hq-a"], t.TempDir(), 0
 	pushes := func(ref string) {
 		push(t, hq, ref, image(t, 1<<14, 1))
 		hq.held(ref, "gd-a", "sz-a")
@@ -37,11 +35,11 @@ func TestRolloutsPage(t *testing.T) {
 			}
 			continue
 		}
-		if block[1] == "sh" {
-			continue // it needs a cluster and its tools
+		if block[1] == "sh" || block[1] == "text" {
+			continue // it needs a cluster or another rollout, or it is output
 		}
 		for line := range strings.Lines(block[2]) {
-			line = strings.ReplaceAll(strings.TrimSpace(line), " ID", " "+id)
+			line = strings.TrimSpace(line)
 			typed++
 			if ref, ok := strings.CutPrefix(line, "docker push registry.example.com/"); ok {
 				pushes(ref)
@@ -62,10 +60,6 @@ func TestRolloutsPage(t *testing.T) {
 			screen, code := k.confirmed()
 			if t.Logf("$ %s\n%s", line, screen); code != want {
 				t.Fatalf("%s: exit %d, want %d", line, code, want)
-			}
-			var list view.Rollouts
-			if _, err := hq.ask(&list, "rollouts"); err == nil && len(list.Rollouts) > 0 {
-				id = list.Rollouts[0].ID
 			}
 			if strings.Contains(line, "rollout rollback") {
 				if screen, code := watching.confirmed(); code != 1 || !strings.Contains(screen, "login is slow") {

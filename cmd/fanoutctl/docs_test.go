@@ -102,7 +102,7 @@ func TestDocs_CommandsParse(t *testing.T) {
 func TestDocs_Steering(t *testing.T) {
 	n := 0
 	for _, row := range rows(section(t, "rollouts.md", "Steer a rollout")) {
-		for _, c := range regexp.MustCompile("`([^`]+ ID[^`]*)`").FindAllStringSubmatch(row[0], -1) {
+		for _, c := range regexp.MustCompile("`([^`]+ REF[^`]*)`").FindAllStringSubmatch(row[0], -1) {
 			n++
 			if err := parses(words("rollout " + strings.TrimPrefix(c[1], "rollout "))); err != nil {
 				t.Errorf("%s: %v", c[1], err)

@@ -15,9 +15,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
-func page(t *testing.T) string {
+const reference, groupSchema = "reference/files.md", "schemas/group.schema.json"
+
+// page returns a file below docs.
+func page(t *testing.T, name string) string {
 	t.Helper()
-	b, err := os.ReadFile(filepath.Join("..", "..", "docs", "rollouts.md"))
+	b, err := os.ReadFile(filepath.Join("..", "..", "docs", name))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,7 +30,7 @@ func page(t *testing.T) string {
 // TestPage_Files: the examples in the documentation are valid and cause no warnings.
 func TestPage_Files(t *testing.T) {
 	plans, policies, releases := 0, 0, 0
-	for _, m := range regexp.MustCompile("(?ms)^```yaml\n(.*?)^```$").FindAllStringSubmatch(page(t), -1) {
+	for _, m := range regexp.MustCompile("(?ms)^```yaml\n(.*?)^```$").FindAllStringSubmatch(page(t, "rollouts.md")+page(t, reference), -1) {
 		if !strings.Contains(m[1], "apiVersion: fanout/") {
 			continue // an excerpt of an agent's configuration, or a file for Kubernetes
 		}
@@ -63,22 +66,38 @@ func TestPage_Files(t *testing.T) {
 	}
 }
 
-// TestPage_Keys: the documentation describes every key.
+// TestPage_Keys: the reference has the full path of every key of each kind, and no other key.
 func TestPage_Keys(t *testing.T) {
-	text := page(t)
-	for _, schema := range []string{schemas.Plan, schemas.Policy} {
+	gate := regexp.MustCompile(`\.(check|prometheus|http)\.`)
+	for kind, schema := range map[string]string{
+		"Group": page(t, groupSchema), "Budget": schemas.Budget, "Policy": schemas.Policy, "Plan": schemas.Plan,
+		"Release": schemas.Release, "Access": schemas.Access,
+	} {
 		var doc map[string]any
 		if err := json.Unmarshal([]byte(schema), &doc); err != nil {
 			t.Fatal(err)
 		}
-		keys := map[string]bool{}
-		schemaKeys(doc, keys)
-		if len(keys) < 8 {
-			t.Errorf("%d keys only", len(keys))
+		_, text, _ := strings.Cut(page(t, reference), "\n## "+kind+"\n")
+		text, _, _ = strings.Cut(text, "\n## ")
+		listed := map[string]bool{}
+		for _, cell := range regexp.MustCompile("(?m)^\\| `spec[^|]*").FindAllString(text, -1) {
+			for key := range strings.SplitSeq(cell, ",") {
+				listed[strings.Trim(key, "|` ")] = true
+			}
 		}
-		for _, key := range slices.Sorted(maps.Keys(keys)) {
-			if !strings.Contains(text, "`"+key+"`") && !strings.Contains(text, "."+key+"`") && !slices.Contains([]string{"apiVersion", "kind", "metadata", "spec"}, key) {
-				t.Errorf("%s is not explained", key)
+		known := map[string]bool{}
+		schemaKeys(doc, doc, "", func(key string, leaf bool) {
+			key = gate.ReplaceAllString(strings.Replace(key, ".before[]", ".after[]", 1), ".KIND.")
+			if known[key] = true; leaf && strings.HasPrefix(key, "spec.") && !listed[key] {
+				t.Errorf("%s: %s is not explained", kind, key)
+			}
+		})
+		if len(listed) < 5 {
+			t.Errorf("%s: %d keys only", kind, len(listed))
+		}
+		for _, key := range slices.Sorted(maps.Keys(listed)) {
+			if !known[key] {
+				t.Errorf("%s: the schema does not have %s", kind, key)
 			}
 		}
 	}
@@ -91,7 +110,7 @@ func TestPage_Defaults(t *testing.T) {
 		"maxConcurrent": w.MaxConcurrent.String(), "maxFailures": w.MaxFailures.String(), "soak": "0", "onFailure": w.OnFailure, "onOffline": w.OnOffline, "timezone": plan.DefaultTimezone,
 		"deadline": strings.TrimSuffix(plan.DefaultDeadline.String(), "0m0s"), "interval": plan.DefaultCheckInterval.String(), "timeout": strings.TrimSuffix(plan.DefaultCheckTimeout.String(), "0s"),
 	} {
-		if !regexp.MustCompile("(?m)^\\| `" + key + "` \\|.*\\| `" + regexp.QuoteMeta(value) + "` \\|$").MatchString(page(t)) {
+		if !regexp.MustCompile("(?m)^\\| `spec[^`]*\\." + key + "` \\|.*\\| `" + regexp.QuoteMeta(value) + "` \\|$").MatchString(page(t, reference)) {
 			t.Errorf("the page does not say that the default of %s is %s", key, value)
 		}
 		var doc map[string]any
@@ -109,23 +128,22 @@ func TestPage_Defaults(t *testing.T) {
 	}
 }
 
-// schemaKeys gathers the names of all properties.
-func schemaKeys(node any, keys map[string]bool) {
-	switch node := node.(type) {
-	case []any:
-		for _, below := range node {
-			schemaKeys(below, keys)
-		}
-	case map[string]any:
-		for name, below := range node {
-			if properties, ok := below.(map[string]any); ok && name == "properties" {
-				for key := range properties {
-					keys[key] = true
-				}
-			}
-			schemaKeys(below, keys)
-		}
+// schemaKeys calls f with the path of each key below a node of a schema, and reports whether there is one.
+func schemaKeys(schema, node map[string]any, path string, f func(key string, leaf bool)) bool {
+	if ref, ok := node["$ref"].(string); ok {
+		defs, _ := schema["$defs"].(map[string]any)
+		node, _ = defs[strings.TrimPrefix(ref, "#/$defs/")].(map[string]any)
 	}
+	if items, ok := node["items"].(map[string]any); ok {
+		return schemaKeys(schema, items, path+"[]", f)
+	}
+	properties, _ := node["properties"].(map[string]any)
+	for name, property := range properties {
+		key := strings.TrimPrefix(path+"."+name, ".")
+		below, _ := property.(map[string]any)
+		f(key, !schemaKeys(schema, below, key, f))
+	}
+	return len(properties) > 0
 }
 
 // descriptions calls f with what is said about each property of that name.

@@ -59,6 +59,19 @@ func TestParseAccess(t *testing.T) {
 	})
 }
 
+// TestParseGroup is TestParse for the settings of groups.
+func TestParseGroup(t *testing.T) {
+	corpus(t, "group.txtar", page(t, groupSchema), func(name string, data []byte) (string, error) {
+		g, err := plan.ParseGroup(name, data)
+		if err != nil {
+			return "", err
+		}
+		var b bytes.Buffer // protojson varies the white space
+		err = json.Compact(&b, []byte(protojson.Format(g)))
+		return b.String(), err
+	})
+}
+
 // TestParsePolicies is TestParse for policies.
 func TestParsePolicies(t *testing.T) {
 	corpus(t, "policy.txtar", schemas.Policy, func(name string, data []byte) (string, error) {
@@ -97,6 +110,10 @@ func long(schema string) []string {
 	word := strings.Repeat("a", 513)
 	if schema == schemas.Access {
 		return []string{"apiVersion: fanout/v1\nkind: Access\nmetadata: {name: p}\nspec: {bindings: [{role: admin, users: [" + many(1025, "a%d") + "]}]}\n"}
+	}
+	if strings.Contains(schema, `"title": "fanout Group"`) {
+		head := "apiVersion: fanout/v1\nkind: Group\nmetadata: {name: p}\nspec: {groups: ["
+		return []string{head + many(1025, "a%d") + "]}\n", head + "hq], labels: {" + many(65, "a%d: b") + "}}\n"}
 	}
 	if schema == schemas.Release {
 		head := "apiVersion: fanout/v1\nkind: Release\nmetadata: {name: p}\nspec: {version: v1, refs: ["
