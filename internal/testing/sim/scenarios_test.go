@@ -250,6 +250,31 @@ func TestProvinceBehindItsCity(t *testing.T) {
 	})
 }
 
+// TestLowerKeepThatHeadquartersCannotStore: a city removes a tag while the raft log of headquarters hangs.
+func TestLowerKeepThatHeadquartersCannotStore(t *testing.T) {
+	scenario(t, func(s *sim) {
+		province := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "province", groupSpec{registries: 1})
+		city := s.addGroup(province, "city", groupSpec{registries: 1, keep: 2})
+		city.trims = true
+		s.start()
+		r, older := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:1")
+		for _, f := range []*ref{older, s.ref("app/web:2")} {
+			s.publish(r, f, s.newImage(r, f, 1<<10))
+			s.sleep(2 * time.Second)
+		}
+		s.converge()
+		defer s.hq().sites[0].hangDisk()()
+		s.locked(func() { city.keep = 1 })
+		city.sites[0].stop()
+		city.sites[0].boot()
+		s.sleep(10 * time.Second)
+		where, _ := ask(s.hq(), all((*process).Where), &adminv1.WhereRequest{Ref: older.name, Reported: true})
+		if city.sites[0].shows(older) != "" || len(where) == 0 || where[0].GetSites()[2].GetState() != "unknown" {
+			s.fail("explained: the city has %q, and headquarters says %v", city.sites[0].shows(older), where)
+		}
+	})
+}
+
 // TestKeepThatWaitsForApproval: a lower subscribe.keep empties no repository, so only a live release can make it wait.
 // The tree converges when the change is allowed.
 func TestKeepThatWaitsForApproval(t *testing.T) {

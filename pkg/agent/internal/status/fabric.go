@@ -3,6 +3,8 @@ package status
 import (
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -63,6 +65,9 @@ func (f Fabric) alone(r Report, record *catalogv1.Record) Verdict {
 		OtherHistory: f.OtherHistory(health),
 		KeptSince:    func(revision uint64) bool { return f.Desired.KeptSince(path, record, revision) },
 	}
+	if stored, known := snap.Group(path); known && keepsLess(health, stored) {
+		g.KeptSince = func(uint64) bool { return catalog.Tombstone(record) || catalog.IsPin(record) }
+	}
 	if path != f.Own {
 		g.Receiving = g.Receiving || !includes(health.GetDemand(), ref.Repository)
 		if grouppath.Parent(f.Own) != "" {
@@ -72,6 +77,13 @@ func (f Fabric) alone(r Report, record *catalogv1.Record) Verdict {
 	freeze, _ := catalog.FrozenBy(f.Freezes(path), record, f.Now)
 	g.Frozen, r.Lapsed = freeze != nil, snap.Lapsed(ref, r.Site.GetSite())
 	return Of(record, g, r)
+}
+
+// keepsLess reports whether a group has reported a subscribe.keep or subscribe.tags that may leave out more than those in
+// the catalog. The catalog follows the reports, unless it can't be written.
+func keepsLess(reported *treev1.GroupHealth, stored *catalogv1.Group) bool {
+	keep, tags := reported.GetKeep(), reported.GetKeepRule().GetTags()
+	return keep > 0 && (keep < stored.GetKeep() || stored.GetKeep() == 0) || tags != nil && !proto.Equal(tags, stored.GetKeepRule().GetTags())
 }
 
 // Wants reports whether the registries of a group should follow the record of a ref.
