@@ -287,7 +287,7 @@ func keyboard(t *testing.T, l webLook) {
 func switches(t *testing.T, l webLook) {
 	t.Helper()
 	l.page.Go(t, "/")
-	l.page.Wait(t, waitLimit, "Chinese, as the browser asks for", `document.documentElement.lang === 'zh-CN' && document.querySelector('h1')?.textContent === '树'`)
+	l.page.Wait(t, waitLimit, "Chinese, as the browser asks for", `document.documentElement.lang === 'zh-CN' && document.querySelector('h1')?.textContent === '拓扑'`)
 	ground := browser.Value[string](t, l.page, `getComputedStyle(document.body).backgroundColor`)
 	l.page.Click(t, `[data-do="theme"]`)
 	l.page.Wait(t, waitLimit, "light", fmt.Sprintf(`getComputedStyle(document.body).backgroundColor !== %q`, ground))

@@ -157,7 +157,7 @@ func TestChinese_LastKnown(t *testing.T) {
 	t.Parallel()
 	const text = "the site does not answer; last known: held, it has not been promoted yet, or it was rolled back; its content is there"
 	got := newScript(t).call(`(text) => [require("sentences.js").said(text)]`, text)
-	if checkChinese(t, text, got); !strings.Contains(got[0], "最后所知：") || strings.Contains(got[0], "“") {
+	if checkChinese(t, text, got); !strings.Contains(got[0], "最后已知状态：") || strings.Contains(got[0], "“") {
 		t.Error(got[0])
 	}
 }
@@ -170,9 +170,9 @@ func TestChinese_Again(t *testing.T) {
 	for text, part := range map[string]string{
 		promote + " --plan canary": "运行 fanoutctl promote prod/web:live prod/api:live@sha256:1f --plan canary",
 		promote + " --plan FILE, with the file of plan canary, or run fanoutctl rollout rollback r1":                      "该计划的文件：canary，或运行 fanoutctl rollout rollback r1",
-		"add the group to a wave of the plan, then " + promote:                                                            "某个波次，然后运行 fanoutctl promote",
-		"add the group to a wave of the plan, then run fanoutctl release apply -f FILE --again, with the file of shop v2": "该版本的发布文件：shop v2",
-		"promote prod/web:live again, with the plan and the other refs that fanoutctl rollout show r1 lists":              "重新发布 prod/web:live",
+		"add the group to a wave of the plan, then " + promote:                                                            "某个批次，然后运行 fanoutctl promote",
+		"add the group to a wave of the plan, then run fanoutctl release apply -f FILE --again, with the file of shop v2": "该版本的定义文件：shop v2",
+		"promote prod/web:live again, with the plan and the other refs that fanoutctl rollout show r1 lists":              "重新上线 prod/web:live",
 		"push a fixed image and promote that, or run fanoutctl rollout rollback r1":                                       "推送修复后的镜像",
 	} {
 		got := s.call(`(text) => [require("sentences.js").said(text)]`, text)
@@ -186,7 +186,7 @@ func TestChinese_Again(t *testing.T) {
 func TestChinese_Everywhere(t *testing.T) {
 	t.Parallel()
 	s, srv := newScript(t), serve(t, web.Config{Fabric: troubled()})
-	const english, chinese = "the registry does not answer", "镜像仓库没有应答"
+	const english, chinese = "the registry does not answer", "镜像仓库无响应"
 	for page, feeds := range map[string][]string{
 		`require("pages-tree.js").treePage(live)`:                           {"tree", "rollouts", "conflicts"},
 		`require("pages-tree.js").groupPage(live, "hq/province-04")`:        {"tree"},
@@ -309,7 +309,7 @@ func TestChinese_Quoted(t *testing.T) {
 	for _, c := range []struct{ text, instead, want string }{
 		{"paused by chen: the fair is open; resume on Monday", "", "由 chen 暂停：“the fair is open; resume on Monday”"},
 		{"something new happened", "", "原文：“something new happened”"},
-		{"shop/web:1: something new happened; next attempt at 14:02:11 UTC", "镜像本身有误", "shop/web:1：镜像本身有误；下次尝试：14:02:11 UTC"},
+		{"shop/web:1: something new happened; next attempt at 14:02:11 UTC", "镜像本身有误", "shop/web:1：镜像本身有误；下次重试：14:02:11 UTC"},
 		{"the registry rejects the request (it has a bad day)", "", "镜像仓库拒绝该请求（“it has a bad day”）"},
 		{"put tag team/a:1: 10.0.0.1:443: no route to host", "", "设置标签 team/a:1：10.0.0.1:443：没有到该主机的路由"},
 		{"the certificate of the registry has expired", "", "镜像仓库的证书已过期"},

@@ -2,7 +2,8 @@
 // the documents that fanoutctl prints with -o json, and GET /api/v1/watch sends changes as server-sent
 // events.
 //
-// The package only reads, and is independent of the agent: a Fabric answers like the agent's AdminService.
+// The package is independent of the agent, so that "fanoutctl ui" can serve it, too: a Fabric answers like the
+// agent's AdminService, and the Changes of a Reader makes the calls behind the buttons.
 // The files of the page are embedded from assets. The page loads nothing from other hosts, and its scripts
 // never insert text as HTML.
 //

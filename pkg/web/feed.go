@@ -37,6 +37,8 @@ type feed struct {
 	name, id string // id is different after a restart
 	key      string // in hub.feeds
 
+	stale chan struct{} // has one slot: a reader has changed something
+
 	mu       sync.Mutex
 	parts    map[string]part
 	gone     int    // number of deleted parts
@@ -222,6 +224,18 @@ func (h *hub) watching() int {
 	return h.count
 }
 
+// refresh makes the feeds that ask rarely ask again now.
+func (h *hub) refresh() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, f := range h.feeds {
+		select {
+		case f.stale <- struct{}{}:
+		default:
+		}
+	}
+}
+
 // enter registers a watcher. It returns false if there are too many, or the hub isn't running.
 func (h *hub) enter() (<-chan struct{}, bool) {
 	h.mu.Lock()
@@ -274,7 +288,8 @@ func (h *hub) join(w *watcher, who *Reader, name, after string) bool {
 			return false
 		}
 		ctx, cancel := context.WithCancel(h.ctx)
-		f = &feed{name: name, key: key, id: rand.Text()[:8], parts: map[string]part{}, watchers: map[*watcher]bool{}, cancel: cancel}
+		f = &feed{name: name, key: key, id: rand.Text()[:8], parts: map[string]part{}, watchers: map[*watcher]bool{}, cancel: cancel,
+			stale: make(chan struct{}, 1)}
 		h.feeds[key] = f
 		h.group.Go(func() { defer cancel(); h.feedOn(ctx, f, source) })
 	}

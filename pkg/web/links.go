@@ -7,7 +7,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -46,6 +45,11 @@ func linkSource(fabric Fabric, group string) source {
 		if err := p.into(f); err != nil {
 			return err
 		}
-		return wait.For(ctx, linksEvery)
+		select {
+		case <-ctx.Done():
+		case <-f.stale:
+		case <-time.After(linksEvery):
+		}
+		return ctx.Err()
 	}
 }

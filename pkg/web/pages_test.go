@@ -79,6 +79,7 @@ func TestPages_Long(t *testing.T) {
 	t.Run("AsItIs", func(t *testing.T) { asItIs(t, b) })
 	t.Run("Unpublished", func(t *testing.T) { unpublished(t, b) })
 	t.Run("NoPlatform", func(t *testing.T) { noPlatform(t, b) })
+	t.Run("Acting", func(t *testing.T) { acting(t, b) })
 	t.Run("Search", func(t *testing.T) { search(t, b) })
 	t.Run("Reconnect", func(t *testing.T) { reconnect(t, b) })
 }
@@ -95,7 +96,7 @@ func everyPage(t *testing.T, b *browser.Browser) {
 	} {
 		p := b.Open(t, srv.URL+"/", v.View)
 		for _, at := range []struct{ name, hash, shown string }{
-			{"tree", "/", `document.querySelectorAll('.card').length === 32 && ['fanoutctl rollout approve waits', 'fanoutctl conflicts settle shop/web:2.4.1 --keep DIGEST', 'fanoutctl deletions list', 'fanoutctl describe', 'fanoutctl ca issue', 'registry: {auth: {htpasswd: FILE}}', 'fanoutctl doctor', 'fanoutctl access apply -f FILE', 'fanoutctl publish --existing'].every((x) => [...document.querySelectorAll('.needs li')].some((li) => li.innerText.includes(x))) && [...document.querySelectorAll('.needs li')].some((li) => li.innerText.includes('fanoutctl doctor') && li.querySelector('.since').innerText !== '')`},
+			{"tree", "/", `document.querySelectorAll('.card').length === 32 && ['fanoutctl rollout approve waits', 'fanoutctl ca issue', 'registry: {auth: {htpasswd: FILE}}', 'fanoutctl doctor', 'fanoutctl access apply -f FILE', 'fanoutctl publish --existing'].every((x) => [...document.querySelectorAll('.needs li')].some((li) => li.innerText.includes(x))) && [...document.querySelectorAll('.needs li')].some((li) => li.innerText.includes('fanoutctl doctor') && li.querySelector('.since').innerText !== '')`},
 			{"group", "/group/hq/province-04", `document.querySelectorAll('tbody tr').length > 10`},
 			{"site", "/site/c04-05", `['3.1 of 3.0 GiB', '3.0 GiB', '8.0 GiB', '2031'].every((x) => document.querySelector('main').innerText.replace(/\s/g, ' ').includes(x)) && document.querySelector('.more')?.hash === '#/why/c04-05/shop/web:2.4.1'`},
 			{"why", "/why/c04-05/shop/web:2.4.1", `['3.1 of 3.0 GiB', '3.0 MiB', '9.0 MiB', '6.0 MiB', '55.0 MiB', 'it hangs', 'idle for 4 s', 'hq-b', 'pushed otherwise'].every((x) => document.querySelector('main').innerText.replace(/\s/g, ' ').includes(x)) && document.querySelectorAll('.hops > li').length === 3`},
@@ -103,7 +104,7 @@ func everyPage(t *testing.T, b *browser.Browser) {
 			{"images", "/images", `document.querySelector('main').innerText.includes('<img src=x onerror=alert(1)>')`},
 			{"rollouts", "/rollouts", `document.querySelectorAll('.item').length === 2`},
 			{"rollout", "/rollout/k3x9q2mzpa", `document.querySelector('.clock')`},
-			{"waits", "/rollout/waits", `document.querySelector('.command')`},
+			{"waits", "/rollout/waits", `document.querySelector('.command .copy') && document.querySelector('.hint').innerText.includes('fanoutctl ui')`},
 			{"links", "/links", `document.querySelectorAll('tbody tr').length === 5 && document.querySelector('main').innerText.includes(document.documentElement.lang === 'en' ? 'too old' : '版本过旧') && /(deltas saved|增量传输节省) 900\sGiB/.test(document.querySelector('main').innerText)`},
 			{"link", "/link/hq/gd", `document.querySelectorAll('.plot rect').length === 96 && document.querySelector('.plot .limit').getAttribute('d').includes('M') && /41\.0\sGiB/.test(document.querySelector('main').innerText)`},
 			{"conflicts", "/conflicts", `document.querySelectorAll('.item').length === 2`},
@@ -177,13 +178,13 @@ func asItIs(t *testing.T, b *browser.Browser) {
 	}
 	p.Close()
 	p = b.Open(t, srv.URL+"/", browser.View{Width: 1280, Height: 900, Language: "zh-CN"})
-	for hash, shown := range map[string]string{"/group/hq/hn": "处理办法：启动 hn-a 的代理，或修复从 hn-a 到 hq 的网络", "/site/hn-a": "处理办法：启动 hn-a 的代理，或修复到它的网络",
-		"/rollouts": "波次 canary：已有 1 个组失败，最多允许 0 个：hq/gd", "/": "波次 canary：已有 1 个组失败，最多允许 0 个：hq/gd"} {
+	for hash, shown := range map[string]string{"/group/hq/hn": "处理建议：启动 hn-a 的 Agent，或排查 hn-a 到 hq 的网络", "/site/hn-a": "处理建议：启动 hn-a 的 Agent，或排查网络连接",
+		"/rollouts": "批次 canary：已有 1 个分组失败，最多允许 0 个：hq/gd", "/": "批次 canary：已有 1 个分组失败，最多允许 0 个：hq/gd"} {
 		p.Go(t, hash)
 		p.Wait(t, waitTimeout, hash+" in Chinese", says(true, shown))
 	}
 	p.Go(t, "/events")
-	p.Wait(t, waitTimeout, "events in Chinese, and a word that is new as it came", says(true, "已发布", "修订 812，由 chen", "NewWord")+` && document.querySelector('[title=Published]')`)
+	p.Wait(t, waitTimeout, "events in Chinese, and a word that is new as it came", says(true, "已发布", "变更序号 812，操作人 chen", "NewWord")+` && document.querySelector('[title=Published]')`)
 	for _, w := range append(p.Audit(t), p.Wrong()...) {
 		t.Error(w)
 	}

@@ -25,7 +25,7 @@ func noPlatform(t *testing.T, b *browser.Browser) {
 	srv := serve(t, web.Config{Fabric: f})
 	for language, words := range map[string][3]string{
 		"en-US": {"Delivered without any platform that the site subscribes to", trouble.GetSummary(), "linux/amd64, linux/arm64"},
-		"zh-CN": {"已送达，但其中没有站点所订阅的平台", "该镜像没有此站点所订阅的平台", "linux/amd64, linux/arm64"},
+		"zh-CN": {"已分发，但不含站点订阅的平台", "该镜像没有此站点所订阅的平台", "linux/amd64, linux/arm64"},
 	} {
 		p := b.Open(t, srv.URL+"/", browser.View{Width: 1280, Height: 900, Language: language})
 		for i, hash := range []string{"/ref/shop/web:1", "/why/gd-a/shop/web:1", "/site/gd-a"} {

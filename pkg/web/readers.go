@@ -3,6 +3,7 @@ package web
 import (
 	"context"
 	"net/http"
+	"net/url"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -25,10 +26,12 @@ type Reader struct {
 	Sees string
 	// Fabric answers only what they may view.
 	Fabric Fabric
-	// Steering changes rollouts in their name.
+	// Steering changes rollouts in their name. It is used only if Changes is nil.
 	Steering Steering
 	// TeamsOmitted means that the login server left out their groups, so the roles of those do not apply.
 	TeamsOmitted bool
+	// Changes makes changes in their name.
+	Changes Changes
 }
 
 // Steering changes rollouts. Errors are gRPC statuses.
@@ -47,18 +50,20 @@ type Session struct {
 	TeamsOmitted bool `json:"teamsOmitted,omitempty"`
 }
 
-// RolloutActions is the document of /api/v1/rollouts/ID/actions.
+// RolloutActions is the document of /api/v1/actions and /api/v1/rollouts/ID/actions.
 type RolloutActions struct {
 	SchemaVersion int      `json:"schemaVersion"`
 	Actions       []string `json:"actions"`
 }
 
-// RolloutAction is the answer to a change of a rollout.
+// RolloutAction is the answer to a change. Phase is empty unless it changed a rollout.
 type RolloutAction struct {
 	SchemaVersion int    `json:"schemaVersion"`
 	Phase         string `json:"phase"`
 	// Unchanged is the reason why nothing was changed; empty: something was.
 	Unchanged string `json:"unchanged,omitempty"`
+	// Except counts the refs that were not deleted because they have changed, or whose policy shortens a freeze.
+	Except uint64 `json:"except,omitempty"`
 }
 
 var errLogin = status.Error(codes.Unauthenticated, "you are not logged in; open the page in a browser, and log in there")
@@ -79,6 +84,9 @@ func (s *Server) page(r *http.Request) string {
 	if s.cfg.Readers == nil {
 		return "index.html"
 	}
+	if s.cfg.KeyLogin {
+		return withKey
+	}
 	if s.cfg.Readers.Reader(r) == nil {
 		return loggedOut
 	}
@@ -91,18 +99,24 @@ func (s *Server) readerRoutes() map[string]func(*http.Request, *Reader) (any, er
 		"GET /api/v1/session": func(_ *http.Request, who *Reader) (any, error) {
 			return Session{SchemaVersion: view.SchemaVersion, User: who.User, TeamsOmitted: who.TeamsOmitted}, nil
 		},
+		"GET /api/v1/actions": func(r *http.Request, who *Reader) (any, error) {
+			return allowed(r.Context(), who, allVerbs, r.URL.Query()), nil
+		},
+		"POST /api/v1/actions/{verb}": func(r *http.Request, who *Reader) (any, error) {
+			if err := r.ParseForm(); err != nil {
+				return nil, status.Error(codes.InvalidArgument, err.Error())
+			}
+			c, err := changeOf(r.PathValue("verb"), r.Form)
+			if err != nil {
+				return nil, err
+			}
+			return s.act(r, who, c)
+		},
 		"GET /api/v1/rollouts/{id}/actions": func(r *http.Request, who *Reader) (any, error) {
-			verbs := who.Steering.Verbs(r.Context(), r.PathValue("id"))
-			return RolloutActions{SchemaVersion: view.SchemaVersion, Actions: append([]string{}, verbs...)}, nil
+			return allowed(r.Context(), who, rolloutVerbs, url.Values{"rollout": {r.PathValue("id")}}), nil
 		},
 		"POST /api/v1/rollouts/{id}/{verb}": func(r *http.Request, who *Reader) (any, error) {
-			// Other web sites could make the browser send this request, with the cookie of the reader.
-			if err := s.origin.Check(r); err != nil {
-				return nil, status.Error(codes.PermissionDenied, "this request comes from another web site")
-			}
-			resp, err := who.Steering.Steer(r.Context(), r.PathValue("id"), r.PathValue("verb"))
-			return RolloutAction{SchemaVersion: view.SchemaVersion, Phase: resp.GetRollout().GetPhase(),
-				Unchanged: view.Clean(resp.GetUnchanged())}, err
+			return s.act(r, who, steer(r.PathValue("verb"), url.Values{"rollout": {r.PathValue("id")}}))
 		},
 	}
 }

@@ -40,7 +40,7 @@ var failing = []string{
 	"../internal/text/wording/wording.go", "agent/internal/rollout/baseline.go", "agent/internal/rollout/check.go", "agent/internal/rollout/measure.go",
 	"catalog/rollout_back.go", "catalog/rollout_steer.go", "access/access.go", "access/people.go",
 	"agent/internal/api/route/root.go", "agent/internal/status/overview/names.go", "tree/authorize.go", "tree/join.go",
-	"tree/parent_link.go", "web/readers.go",
+	"tree/parent_link.go", "web/readers.go", "web/changes.go",
 }
 
 // refusing are the sources of reasons why a group does not let in a member or a child.

@@ -41,8 +41,8 @@ func unpublished(t *testing.T, b *browser.Browser) {
 	}{
 		{browser.View{Width: 1280, Height: 900}, "5 pushes at headquarters are not published: shop/web:1 (hq-a) shop/web:2 (hq-a) and 3 more", "hq-a has had 77be77be77be since", "What to do: push the image again", "not published", "The registry of hq-b has been unreadable since", "hq-c has not responded since", "3 more unpublished pushes",
 			"tried 3 times since noon. Of what is published: shop/web:1 is at gd-a.", "newer pushes to hq-c are not known: it doesn't respond since noon"},
-		{browser.View{Width: 390, Height: 844, Dark: true, Language: "zh-CN"}, "总部有 5 个推送尚未发布： shop/web:1 (hq-a) shop/web:2 (hq-a) 另有 3 个", "起显示 77be77be77be，但尚未发布", "镜像本身有误", "未发布", "hq-b 的仓库自", "hq-c 自", "另外 3 个未发布的推送",
-			"hq-a 自 noon 起为 77be77be77be，尚未发布：镜像本身有误；自 noon 起已尝试 3 次。已发布的内容：shop/web:1 已在 gd-a。", "对 hq-c 的新推送尚不知道：它自 noon 起没有应答"},
+		{browser.View{Width: 390, Height: 844, Dark: true, Language: "zh-CN"}, "总部有 5 个推送尚未发布： shop/web:1 (hq-a) shop/web:2 (hq-a) 另有 3 个", "收到 77be77be77be，但尚未发布", "镜像本身有误", "未发布", "hq-b 的镜像仓库自", "hq-c 自", "另外 3 个未发布的推送",
+			"hq-a 自 noon 起为 77be77be77be，尚未发布：镜像本身有误；自 noon 起已尝试 3 次。已发布的内容：shop/web:1 已分发到 gd-a。", "无法确认 hq-c 是否有新推送：自 noon 起无响应"},
 	} {
 		says := func(words ...string) string {
 			var q []string

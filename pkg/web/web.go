@@ -70,6 +70,9 @@ type Config struct {
 	Retry        time.Duration
 	Logger       *slog.Logger          // nil: none
 	Registerer   prometheus.Registerer // nil: none
+	// KeyLogin makes the page log in as "fanoutctl ui" needs it. The page sends the secret from its address to POST /login,
+	// and the key in the answer with each later request. The caller serves that route, and Readers checks the key.
+	KeyLogin bool
 }
 
 // Server serves GET / and everything below it. Watchers are served only while Run is running.
@@ -156,7 +159,7 @@ var files = sync.OnceValue(func() map[string]file {
 		all[e.Name()] = newFile(e.Name(), body)
 	}
 	index := all["index.html"].body
-	for name, state := range map[string]string{loggedIn: "in", loggedOut: "out"} {
+	for name, state := range map[string]string{loggedIn: "in", loggedOut: "out", withKey: "key"} {
 		all[name] = newFile(name, bytes.Replace(index, []byte("<html "), []byte(`<html data-login="`+state+`" `), 1))
 	}
 	return all
@@ -166,6 +169,7 @@ var files = sync.OnceValue(func() map[string]file {
 const (
 	loggedIn  = "in/index.html"
 	loggedOut = "out/index.html"
+	withKey   = "key/index.html"
 )
 
 func newFile(name string, body []byte) file {

@@ -1,9 +1,10 @@
 // The frame of the page: routing, language, theme, and a note if the data is out of date.
 
 import { h, swap, glyph } from "./dom.js";
-import { Live, ask } from "./live.js";
+import { listen, withdraw } from "./actions.js";
+import { Live, ask, useKey } from "./live.js";
 import { groupsOf } from "./fabric.js";
-import { span, stamp } from "./format.js";
+import { groupName, span, stamp, takeNamesFrom } from "./format.js";
 import { said } from "./sentences.js";
 import { language, speak, t } from "./words.js";
 import { groupPage, sitePage, treePage } from "./pages-tree.js";
@@ -12,7 +13,7 @@ import { whyPage } from "./pages-why.js";
 import { rolloutPage, rolloutsPage } from "./pages-rollouts.js";
 import { conflictsPage, eventsPage, imagesPage } from "./pages-lists.js";
 import { linkPage, linksPage } from "./pages-links.js";
-import { link } from "./parts.js";
+import { command, link } from "./parts.js";
 import { unpublishedNote } from "./unpublished.js";
 
 // Settings are stored in the browser if it allows that.
@@ -24,16 +25,12 @@ const kept = {
 const main = document.getElementById("main"), top = document.getElementById("top"), notices = document.getElementById("notices"), skip = document.getElementById("skip");
 let me = {}, page, where = "", theme = kept.get("theme") || "auto", drawing = false, due = 0;
 
-// Where readers log in, the agent writes "in" or "out" into the page.
-const login = document.documentElement.dataset.login;
+// Where readers log in, the agent writes "in" or "out" into the page, and "fanoutctl ui" writes "key".
+const withKey = document.documentElement.dataset.login === "key";
+let login = document.documentElement.dataset.login;
 let user = "", teamsOmitted = false;
 
-const live = new Live(() => later());
-if (login === "in") {
-  const known = () => ask("session").then((s) => { user = s.user; teamsOmitted = s.teamsOmitted; later(); }, (e) => { if (e.code === "Unauthenticated") location.reload(); });
-  live.lost = known; // perhaps the login has ended
-  known();
-}
+const live = new Live(() => page && later());
 const go = (to) => { location.hash = "#" + encodeURI(to); };
 
 const routes = [
@@ -47,12 +44,14 @@ const routes = [
 
 // loginPage is all that readers see who are not logged in. The place where they wanted to go is kept meanwhile.
 const loginPage = () => ({ feeds: [], title: () => t("login"), el: h("div", { class: "page" }), update() {
-  swap(this.el, h("h1", {}, "fanout"), h("p", {}, t("login.why")), h("p", {}, h("a", { class: "button", href: "/login", "data-key": "login" }, t("login"))));
+  swap(this.el, h("h1", {}, "fanout"), h("p", {}, t(withKey ? "login.used" : "login.why")),
+    h("p", {}, withKey ? command("fanoutctl ui") : h("a", { class: "button", href: "/login", "data-key": "login" }, t("login"))));
 } });
 
 const missing = () => ({ feeds: ["tree"], title: () => t("title"), el: h("div", { class: "page" }), update() { swap(this.el, h("h1", {}, t("notfound")), link("/", t("back"))); } });
 
 function route() {
+  if (withKey && location.hash.startsWith("#login=")) return location.reload(); // a new address was pasted into this tab
   let path = location.hash.slice(1);
   try { path = decodeURI(path); } catch { /* as it is */ }
   const first = page === undefined;
@@ -84,9 +83,11 @@ function draw() {
   document.documentElement.dataset.theme = theme;
   document.title = page.title() + " · fanout";
   skip.textContent = t("skip");
+  takeNamesFrom(live.get("tree"));
   bar();
   swap(notices, notes());
   page.update();
+  withdraw();
 }
 
 function bar() {
@@ -99,7 +100,7 @@ function bar() {
     h("nav", { "aria-label": t("nav") }, tab("tree", "/"), tab("images", "/images"), tab("rollouts", "/rollouts"), tab("links", "/links"), tab("conflicts", "/conflicts"), tab("events", "/events")),
     h("div", { class: "corner" },
       h("span", { class: "status" }, user ? h("span", { class: "served" }, user) : null, me.site ? h("span", { class: "served" }, t("served", me.site)) : null, h("span", { class: "state " + (on ? "good" : "bad"), title: on ? t("live.label") : "" }, glyph(on ? "synced" : "degraded", 14), h("span", {}, status))),
-      login ? h("button", { type: "button", "data-do": "logout", "data-key": "logout", "aria-label": t("logout.label", user) }, t("logout")) : null,
+      login && !withKey ? h("button", { type: "button", "data-do": "logout", "data-key": "logout", "aria-label": t("logout.label", user) }, t("logout")) : null,
       settings()));
 }
 
@@ -111,15 +112,15 @@ const settings = () => [
 // notes returns the notices above every page, such as a lost connection.
 function notes() {
   const out = [], groups = groupsOf(live.get("tree")), first = groups[0], error = live.error("tree");
-  if (live.heard && !live.connected()) out.push(h("p", { class: "callout" }, t("outdated.age", span((Date.now() - live.heard) / 1000))));
+  if (live.heard && !live.connected()) out.push(h("p", { class: "callout" }, t(withKey ? "outdated.ui" : "outdated.age", span((Date.now() - live.heard) / 1000))));
   else if (error) out.push(h("p", { class: "callout" }, t("outdated", said(error.message))));
   if (teamsOmitted) out.push(h("p", { class: "callout" }, t("login.teams")));
   const limits = live.get("tree")?.get("!limits") || {};
   if (limits.noRoot) out.push(h("p", { class: "callout" }, t("noroot", said(limits.noRoot))));
-  if (limits.cutOff) out.push(h("p", { class: "callout" }, t("cutoff", limits.cutOff.group, stamp(limits.cutOff.since))));
+  if (limits.cutOff) out.push(h("p", { class: "callout" }, t("cutoff", groupName(limits.cutOff.group), stamp(limits.cutOff.since))));
   for (const r of limits.unread || []) out.push(h("p", { class: "callout" }, t(r.silent ? "unread.silent" : r.polled ? "unread.polled" : "unread", r.site, stamp(r.since))));
   out.push(...unpublishedNote(live.get("tree")));
-  if (first && first.tier > 0) out.push(h("p", { class: "info" }, t("cut", first.group)));
+  if (first && first.tier > 0) out.push(h("p", { class: "info" }, t("cut", groupName(first.group))));
   return out;
 }
 
@@ -141,18 +142,42 @@ top.addEventListener("click", (e) => {
 });
 
 skip.addEventListener("click", (e) => { e.preventDefault(); main.focus(); });
-addEventListener("hashchange", route);
 addEventListener("keydown", (e) => {
-  if (e.target.matches?.("input, textarea") || e.altKey || e.ctrlKey || e.metaKey) {
-    if (e.key === "Escape") e.target.blur?.();
+  if (e.target.matches?.("input, textarea, select, dialog *") || e.altKey || e.ctrlKey || e.metaKey) {
+    if (e.key === "Escape" && !e.target.closest?.("dialog")) e.target.blur?.();
     return;
   }
-  if (page.key?.(e)) e.preventDefault();
+  if (page?.key?.(e)) e.preventDefault();
 });
 
 speak(kept.get("language") || (navigator.language.toLowerCase().startsWith("zh") ? "zh" : "en"));
 const introduce = () => ask("version").then((v) => { me = v; later(); }, () => setTimeout(introduce, 3000));
-if (login === "in" && !location.hash && kept.get("place")) history.replaceState(null, "", "/" + kept.get("place"));
-if (login === "in") kept.set("place", "");
-if (login !== "out") introduce();
-route();
+const known = () => ask("session").then((s) => { user = s.user; teamsOmitted = s.teamsOmitted; later(); }, (e) => { if (e.code === "Unauthenticated") location.reload(); });
+
+// enter trades the secret in the address for a key, and fails unless this browser then has a valid one.
+async function enter() {
+  const secret = /^#login=(\w+)$/.exec(location.hash)?.[1];
+  let key = kept.get("key") || "";
+  if (location.hash.startsWith("#login=")) history.replaceState(null, "", "/");
+  const answer = secret && await fetch("/login", { method: "POST", headers: { "Fanout-Key": secret } });
+  if (answer?.ok) kept.set("key", key = await answer.text());
+  useKey(key);
+  return ask("session");
+}
+
+function start(state) {
+  login = state;
+  if (login === "in") {
+    if (!location.hash && kept.get("place")) history.replaceState(null, "", "/" + kept.get("place"));
+    kept.set("place", "");
+    live.lost = known; // perhaps the login has ended
+    known();
+  }
+  if (login !== "out") introduce();
+  listen(later);
+  addEventListener("hashchange", route);
+  route();
+}
+
+if (withKey) enter().then(() => "in", () => "out").then(start);
+else start(login);

@@ -2,6 +2,7 @@
 // control and search. It shows the whole tree, and the route of one ref.
 
 import { h, s, mark, swap } from "./dom.js";
+import { fullName } from "./format.js";
 import { forest, place, pitch } from "./layout.js";
 import { kindOf, severity } from "./states.js";
 import { t, stateName } from "./words.js";
@@ -67,7 +68,7 @@ export class Diagram {
   matcher() {
     const words = this.words, only = this.only;
     if (!words && !only) return undefined;
-    return (n) => (!words || n.path.toLowerCase().includes(words) || n.sites.some((x) => x.site.toLowerCase().includes(words))) &&
+    return (n) => (!words || fullName(n.path).toLowerCase().includes(words) || n.sites.some((x) => x.site.toLowerCase().includes(words))) &&
       (!only || n.sites.some((x) => x.state === only));
   }
 
@@ -145,7 +146,7 @@ export class Diagram {
   dim(n) { return this.matching && !this.matching(n); }
 
   say(n) {
-    const parts = [t("tree.node", n.path, stateName(n.state), n.sites.length)];
+    const parts = [t("tree.node", fullName(n.path), stateName(n.state), n.sites.length)];
     if (n.note) parts.push(n.note);
     if (n.children.length > 0) parts.push(t("tree.below", n.count));
     if (n.worst !== n.state) parts.push(t("tree.nodebelow", stateName(n.worstBelow)));

@@ -55,5 +55,13 @@ export function ago(iso, now) {
 // short returns the first 12 digits of a digest.
 export const short = (digest) => (digest ? digest.replace(/^sha256:/, "").slice(0, 12) : "");
 
-export const nameOf = (path) => path.slice(path.lastIndexOf("/") + 1);
+let tree; // the parts of the tree feed, which have the display names of groups
+export function takeNamesFrom(parts) { tree = parts; }
+const displayName = (path) => tree?.get(path)?.displayName;
+
+// Each of these returns the display name of a group. Without one, nameOf returns the last part of the path, and the others
+// the path. fullName has both, since two groups can have the same display name.
+export const nameOf = (path) => displayName(path) || path.slice(path.lastIndexOf("/") + 1);
+export const groupName = (path) => displayName(path) || path;
+export const fullName = (path) => (displayName(path) ? `${displayName(path)} (${path})` : path);
 export const parentOf = (path) => (path.includes("/") ? path.slice(0, path.lastIndexOf("/")) : "");

@@ -3,6 +3,10 @@
 
 const silence = 15000; // ms without a message after which the stream is considered broken; the agent sends one every 5 s
 
+// key proves to "fanoutctl ui" that this is the browser that it has admitted. It is empty on the page of an agent.
+let key = "";
+export function useKey(text) { key = text; }
+
 export class Live {
   // changed is called after each message.
   constructor(changed) {
@@ -43,7 +47,7 @@ export class Live {
   open() {
     clearTimeout(this.again);
     this.source?.close();
-    const query = new URLSearchParams();
+    const query = new URLSearchParams(key ? { key } : {});
     for (const name of this.names) {
       const at = this.feeds.get(name)?.at;
       query.append("feed", at ? name + "@" + at : name);
@@ -116,10 +120,10 @@ export class Live {
 export const ask = (path) => request("GET", "/api/v1/" + path);
 
 // change asks the agent to change something, and returns its answer like ask.
-export const change = (path) => request("POST", "/api/v1/" + path);
+export const change = (path, form) => request("POST", "/api/v1/" + path, new URLSearchParams(form));
 
-async function request(method, path) {
-  const r = await fetch(path, { method, headers: { Accept: "application/json" } });
+async function request(method, path, body) {
+  const r = await fetch(path, { method, body, headers: { Accept: "application/json", ...(key && { "Fanout-Key": key }) } });
   const doc = await r.json();
   if (!r.ok) throw Object.assign(new Error(doc.message), { code: doc.code });
   return doc;

@@ -1,40 +1,40 @@
-// What waits for a person: one row for each cause, with what it is about, since when, and the command.
+// What waits for a person: one row for each cause, with what it is about, since when, and a button, a link
+// or the command.
 
 import { h, stateWord } from "./dom.js";
+import { hint } from "./actions.js";
 import { causeWords } from "./causes.js";
 import { count, moment, stamp, timeOfDay } from "./format.js";
-import { link, refLink } from "./parts.js";
+import { command, groupLink, link, refLink, siteLink, withCommands } from "./parts.js";
 import { fixOf, reasonOf, said } from "./sentences.js";
 import { severity } from "./states.js";
+import { steer, verbOf } from "./steering.js";
 import { t, stateName } from "./words.js";
 
 const aboutShown = 4; // names in a row
 const certificateSoon = 14 * 86400e3; // ms before its end that a certificate is listed
 
-// verbOf maps phases of a rollout that wait for an operator to the command that continues it.
-export const verbOf = { "awaiting-approval": "approve", paused: "resume" };
-
 const valuesOf = (parts, prefix) => [...(parts || [])].filter(([k]) => k !== "!" && k.startsWith(prefix)).map(([, v]) => v);
 const first = (times) => times.filter(Boolean).sort()[0];
-const siteLink = (m) => [link("/site/" + m.site, m.site), " ", h("span", { class: "quiet" }, m.group)];
 
 // needs returns the list, or null if nothing waits.
 export function needs(live, groups, sites) {
   const conflicts = valuesOf(live.get("conflicts"), "c/"), deletions = valuesOf(live.get("conflicts"), "d/").filter((d) => d.state === "held");
   const rows = [
     ...valuesOf(live.get("rollouts"), "").filter((r) => verbOf[r.phase]).map((r) => ({
-      state: r.phase, about: r.refs.map((x) => refLink(x.ref)), since: r.since || r.started, why: r.reason ? said(r.reason) : t("rollout.title", r.id), to: "/rollout/" + r.id, command: `fanoutctl rollout ${verbOf[r.phase]} ${r.id}`,
+      state: r.phase, about: r.refs.map((x) => refLink(x.ref)), since: r.since || r.started, why: r.reason ? said(r.reason) : t("rollout.title", r.id), to: "/rollout/" + r.id, button: steer(verbOf[r.phase], r), command: `fanoutctl rollout ${verbOf[r.phase]} ${r.id}`,
     })),
-    conflicts.length > 0 ? { state: "conflict", about: conflicts.map((c) => refLink(c.ref)), since: first(conflicts.map((c) => c.notedAt)), why: t("needs.conflicts", count(conflicts.length)), to: "/conflicts", command: conflicts.length > 1 ? "fanoutctl conflicts" : `fanoutctl conflicts settle ${conflicts[0].ref} --keep DIGEST` } : null,
-    deletions.length > 0 ? { state: "held", about: deletions.map((d) => refLink(d.ref)), since: first(deletions.map((d) => d.notedAt)), why: t("needs.deletions", count(deletions.length)), to: "/conflicts", command: "fanoutctl deletions list" } : null,
+    conflicts.length > 0 ? { state: "conflict", about: conflicts.map((c) => refLink(c.ref)), since: first(conflicts.map((c) => c.notedAt)), why: t("needs.conflicts", count(conflicts.length)), to: "/conflicts" } : null,
+    deletions.length > 0 ? { state: "held", about: deletions.map((d) => refLink(d.ref)), since: first(deletions.map((d) => d.notedAt)), why: t("needs.deletions", count(deletions.length)), to: "/conflicts" } : null,
     ...failing(groups, sites, conflicts, deletions), ...settings(sites, live.now(), live.get("tree")?.get("!access")),
   ].filter(Boolean);
-  return rows.length === 0 ? null : h("section", { class: "needs" }, h("h2", {}, t("tree.worst")), h("ul", {}, rows.map(row)));
+  return rows.length === 0 ? null : h("section", { class: "needs" }, h("h2", {}, t("tree.worst")), h("ul", {}, rows.map(row)), rows.some((r) => r.to) ? hint() : null);
 }
 
 const row = (r) => h("li", {}, stateWord(r.state, stateName(r.state)),
   h("span", { class: "who" }, r.about.slice(0, aboutShown).map((x) => h("span", { class: "one" }, x)), r.about.length > aboutShown ? h("span", { class: "quiet" }, "+ " + count(r.about.length - aboutShown)) : null),
-  h("span", { class: "why" }, r.to ? link(r.to, r.why) : r.why, r.fix ? h("span", { class: "todo" }, t("ref.fix", r.fix)) : null, h("code", { class: "command" }, r.command)),
+  h("span", { class: "why" }, r.to ? link(r.to, r.why) : r.why, r.fix ? h("span", { class: "todo" }, withCommands(t("ref.fix", r.fix))) : null,
+    r.command ? h("span", { class: "todo" }, r.button || command(r.command)) : null),
   h("span", { class: "since quiet" }, r.since ? t("needs.since", timeOfDay(r.since)) : ""));
 
 // failing has a row for each cause for which sites or groups are not well, the worst first.
@@ -51,8 +51,8 @@ function failing(groups, sites, conflicts, deletions) {
   return [...causes.values()].sort((a, b) => (severity[b[0].state] ?? 5) - (severity[a[0].state] ?? 5) || b.length - a.length).map((list) => {
     const m = list[0], [cause, fix] = (list.length > 1 && causeWords(m)) || [reasonOf(m), fixOf(m)];
     return {
-      state: m.state, about: list.map((x) => (x.site ? siteLink(x) : link("/group/" + x.group, x.group))), since: first(list.map((x) => x.since)),
-      why: cause || stateName(m.state), fix, command: list.length > 1 ? "fanoutctl tree --unhealthy" : `fanoutctl describe ${m.site || m.group}`,
+      state: m.state, about: list.map((x) => (x.site ? siteLink(x) : groupLink(x.group))), since: first(list.map((x) => x.since)),
+      why: cause || stateName(m.state), fix,
     };
   });
 }
@@ -64,7 +64,7 @@ function settings(sites, now, access) {
   const open = sites.filter((m) => m.registryOpen), ends = first(ending.map((m) => m.certificateExpires));
   const before = sites.filter((m) => m.existingImages > 0), faulty = sites.filter((m) => m.faults);
   return [
-    faulty.length > 0 ? { state: "waiting", about: faulty.map(siteLink), why: t("needs.faults"), command: "fanoutctl tree" } : null,
+    faulty.length > 0 ? { state: "waiting", about: faulty.map(siteLink), why: t("needs.faults") } : null,
     ending.length > 0 ? { state: "waiting", about: ending.map(siteLink), since: new Date(moment(ends).getTime() - certificateSoon).toISOString(), why: t("needs.certificate", stamp(ends)), command: `fanoutctl ca issue --ca-dir DIR --out DIR --group ${ending[0].group} --site ${ending[0].site}` } : null,
     open.length > 0 ? { state: "waiting", about: open.map(siteLink), since: first(open.map((m) => m.registryOpenSince)), why: t("needs.open"), fix: "registry: {auth: {htpasswd: FILE}}", command: "fanoutctl doctor" } : null,
     access ? { state: "waiting", about: [t("needs.everybody")], since: access.since, why: t("needs.access"), command: "fanoutctl access apply -f FILE" } : null,

@@ -1,13 +1,14 @@
 // The pages for images, conflicts and events.
 
 import { h, stateWord, swap, glyph } from "./dom.js";
+import { action, hint } from "./actions.js";
 import { ask } from "./live.js";
 import { groupsOf } from "./fabric.js";
 import { bytes, count, short, stamp, timeOfDay } from "./format.js";
 import { reasonName } from "./reasons.js";
 import { original, said } from "./sentences.js";
 import { t } from "./words.js";
-import { link, loading, refLink, section, table } from "./parts.js";
+import { command, link, loading, refLink, section, table } from "./parts.js";
 
 const mostImages = 500;
 
@@ -61,25 +62,27 @@ export function conflictsPage(live) {
     update() {
       const parts = live.get("conflicts"), error = live.error("conflicts");
       const pick = (p) => [...(parts || [])].filter(([k]) => k.startsWith(p)).map(([, v]) => v);
-      const conflicts = pick("c/"), deletions = pick("d/");
+      const conflicts = pick("c/"), deletions = pick("d/"), held = [...new Set(deletions.filter((d) => d.state === "held").map((d) => d.ref))];
       swap(el, h("div", { class: "headline" }, h("h1", {}, t("conflicts.title"))),
         error ? h("p", { class: "callout" }, error.code === "FailedPrecondition" ? t("conflicts.hq") : said(error.message)) : null,
         !parts ? loading() : null, parts && !error && conflicts.length + deletions.length === 0 ? h("p", { class: "calm-note" }, glyph("synced"), " ", t("conflicts.none")) : null,
+        conflicts.length + held.length > 0 ? hint() : null,
         conflicts.length > 0 ? section(t("conflicts.list"), h("ul", { class: "cards" }, conflicts.map(conflict))) : null,
-        deletions.length > 0 ? section(t("deletions.list"), h("ul", { class: "cards" }, deletions.map(deletion))) : null);
+        deletions.length > 0 ? section(t("deletions.list"), held.length > 1 ? h("p", { class: "buttons" }, ["restore", "allow"].map((verb) =>
+          action(verb, { ref: held.join(" ") }, t("ask." + verb, t("deletions.tags", held.length)), t("act." + verb + ".all", held.length)))) : null, h("ul", { class: "cards" }, deletions.map(deletion))) : null);
     },
   };
 }
 
-const side = (word, p, state) => h("div", { class: "side" }, stateWord(state, word), h("code", { class: "digest" }, p.digest), h("span", { class: "quiet" }, [p.site ? t("images.at", p.site) : "", p.pushedAt ? t("conflicts.pushed", stamp(p.pushedAt)) : "", p.publishedBy ? t("rollouts.by", p.publishedBy) : ""].filter(Boolean).join(" · ")));
+const side = (ref, word, p, state) => h("div", { class: "side" }, stateWord(state, word), h("code", { class: "digest" }, p.digest), h("span", { class: "quiet" }, [p.site ? t("images.at", p.site) : "", p.pushedAt ? t("conflicts.pushed", stamp(p.pushedAt)) : "", p.publishedBy ? t("rollouts.by", p.publishedBy) : ""].filter(Boolean).join(" · ")),
+  h("div", {}, action("settle", { ref, keep: p.digest }, t("ask.settle", ref, short(p.digest))) || command(`fanoutctl conflicts settle ${ref} --keep ${p.digest}`)));
 
 const conflict = (c) => h("li", { class: "item" }, h("div", { class: "item-head" }, refLink(c.ref), h("span", { class: "quiet" }, timeOfDay(c.notedAt))), c.reason ? h("p", {}, said(c.reason)) : null,
-  h("div", { class: "sides" }, side(t("conflicts.won"), c.winner, "succeeded"), side(t("conflicts.lost"), c.loser, "conflict")),
-  h("p", { class: "quiet" }, t("conflicts.settle")), h("code", { class: "command" }, `fanoutctl conflicts settle ${c.ref} --keep DIGEST`));
+  h("div", { class: "sides" }, side(c.ref, t("conflicts.won"), c.winner, "succeeded"), side(c.ref, t("conflicts.lost"), c.loser, "conflict")));
 
 const deletion = (d) => h("li", { class: "item" }, h("div", { class: "item-head" }, refLink(d.ref), stateWord(d.state === "held" ? "waiting" : "syncing", t("deletions.state." + d.state))),
   h("p", {}, t("deletions.gone"), " ", link("/site/" + d.site, d.site), " · ", t("deletions.seen"), " ", stamp(d.notedAt)),
-  d.state === "held" ? [h("p", { class: "quiet" }, t("deletions.allow")), h("code", { class: "command" }, `fanoutctl deletions allow ${d.ref}`), " ", h("code", { class: "command" }, `fanoutctl deletions restore ${d.ref}`)] : null);
+  d.state === "held" ? h("p", { class: "buttons" }, ["restore", "allow"].map((verb) => action(verb, { ref: d.ref }, t("ask." + verb, d.ref)) || command(`fanoutctl deletions ${verb} ${d.ref}`))) : null);
 
 export function eventsPage(live, me) {
   const search = h("input", { type: "search", id: "event-search", autocomplete: "off", spellcheck: "false" }), warn = h("input", { type: "checkbox", id: "event-warn" }), warnWord = h("label", { for: "event-warn" });

@@ -7,11 +7,14 @@ import { severity, worst } from "./states.js";
 import { bytes, count, short, span, timeOfDay } from "./format.js";
 import { said } from "./sentences.js";
 import { t, stateName } from "./words.js";
-import { link, loading, section, table } from "./parts.js";
+import { groupLink, loading, section, siteLink, table } from "./parts.js";
+import { rolloutCard } from "./pages-rollouts.js";
+import { rolloutsOf } from "./steering.js";
 import { reasonCell, unpublishedPush } from "./pages-why.js";
 import { unpublishedOf } from "./unpublished.js";
 
 const listed = 25; // number of sites in the list before "show all"
+const rolloutsListed = 3;
 
 export function refPage(live, ref, go) {
   const feed = "where:" + ref;
@@ -19,7 +22,7 @@ export function refPage(live, ref, go) {
   const head = h("div"), late = h("div"), way = h("section", { class: "way" }, h("h2"), diagram.el), rest = h("div");
   let all = false;
   const page = {
-    feeds: ["tree", feed], title: () => t("ref.title", ref), el: h("div", { class: "page" }, head, late, way, rest),
+    feeds: ["tree", "rollouts", feed], title: () => t("ref.title", ref), el: h("div", { class: "page" }, head, late, way, rest),
     close: () => diagram.close(),
     key: (e) => { if (e.key === "/") { diagram.search.focus(); return true; } return false; },
     update() {
@@ -31,8 +34,10 @@ export function refPage(live, ref, go) {
       swap(head, summary(doc, sites), progress(doc, sites, sitesOf(groupsOf(live.get("tree")))), (doc.unpublished || []).map(unpublishedPush), (doc.notes || []).map((n) => h("p", { class: "callout" }, said(n))));
       way.firstChild.textContent = t("ref.path");
       diagram.show(steps(groupsOf(live.get("tree")), sites));
-      swap(late, notYet(sites, ref));
-      swap(rest, matrix(sites, ref), all ? section(t("ref.all"), listOf(sites, ref)) : h("p", {}, h("button", { type: "button", "data-all": true, "data-key": "all" }, t("ref.more", count(sites.length)))));
+      swap(late, notYet(sites, ref, live));
+      const rollouts = rolloutsOf(live, ref).slice(0, rolloutsListed);
+      swap(rest, rollouts.length > 0 ? section(t("rollouts.title"), h("ul", { class: "cards" }, rollouts.map(rolloutCard))) : null,
+        matrix(sites, ref), all ? section(t("ref.all"), listOf(sites, ref, live)) : h("p", {}, h("button", { type: "button", "data-all": true, "data-key": "all" }, t("ref.more", count(sites.length)))));
     },
   };
   rest.addEventListener("click", (e) => { if (e.target.closest("[data-all]")) { all = true; page.update(); } });
@@ -90,7 +95,7 @@ function matrix(sites, ref) {
     const key = x.group.split("/").slice(0, 2).join("/");
     rows.set(key, [...(rows.get(key) || []), x]);
   }
-  return section(t("ref.matrix"), h("div", { class: "matrix" }, [...rows].sort(([a], [b]) => (a < b ? -1 : 1)).map(([group, list]) => h("div", { class: "matrix-row" }, h("span", { class: "matrix-name" }, link("/group/" + group, group)),
+  return section(t("ref.matrix"), h("div", { class: "matrix" }, [...rows].sort(([a], [b]) => (a < b ? -1 : 1)).map(([group, list]) => h("div", { class: "matrix-row" }, h("span", { class: "matrix-name" }, groupLink(group)),
     h("span", { class: "cells" }, list.map((x) => {
       const say = t("ref.cell", x.site, stateName(x.state));
       return h("a", { class: "cell", href: "#/why/" + encodeURI(x.site + "/" + ref), "aria-label": say, title: say + (x.reason ? " · " + said(x.reason) : ""), "data-key": "cell " + x.site }, glyph(x.state, 18));
@@ -100,18 +105,18 @@ function matrix(sites, ref) {
 const isWell = (x) => x.state === "delivered" || x.state === "unsubscribed" || x.state === "expired";
 
 // notYet lists the sites that don't have the ref, with the reason.
-export function notYet(sites, ref) {
+export function notYet(sites, ref, live) {
   const late = sites.filter((x) => !isWell(x)), bare = sites.filter((x) => x.cause === "no-platform");
-  const some = (title, list) => section(t(title), listOf(list, ref, listed), list.length > listed ? h("p", { class: "quiet" }, "+ " + count(list.length - listed)) : null);
+  const some = (title, list) => section(t(title), listOf(list, ref, live, listed), list.length > listed ? h("p", { class: "quiet" }, "+ " + count(list.length - listed)) : null);
   return [late.length > 0 ? some("ref.list", late) : bare.length > 0 ? null : h("p", { class: "calm-note" }, glyph("delivered"), " ", t("ref.allthere")), bare.length > 0 ? some("ref.noplatform", bare) : null];
 }
 
-function listOf(sites, ref, most = Infinity) {
+function listOf(sites, ref, live, most = Infinity) {
   const sorted = [...sites].sort((a, b) => (severity[b.state] ?? 5) - (severity[a.state] ?? 5) || byPlace(a, b));
   const ifSaved = sites.some((x) => x.bytesSaved > 0) ? (cell) => [cell] : () => [];
   const received = (x) => [x.bytesReceived > 0 ? bytes(x.bytesReceived) : "–", x.bytesSaved > 0 ? h("div", { class: "quiet" }, t("saved", bytes(x.bytesSaved))) : null];
   return table([t("site"), t("site.state"), t("ref.shows"), ...ifSaved(t("ref.received")), t("ref.left"), t("ref.since"), t("ref.next"), t("ref.why")], sorted.slice(0, most).map((x) => [
-    [link("/site/" + x.site, x.site), " ", h("span", { class: "quiet" }, x.group), x.registryRef ? h("div", {}, h("code", { class: "quiet" }, x.registryRef)) : null], stateWord(x.state, stateName(x.state)),
+    [siteLink(x), x.registryRef ? h("div", {}, h("code", { class: "quiet" }, x.registryRef)) : null], stateWord(x.state, stateName(x.state)),
     x.digest ? h("code", {}, short(x.digest)) : h("span", { class: "quiet" }, x.state === "unknown" ? "?" : t("ref.nothing")), ...ifSaved(received(x)), x.bytesLeft > 0 ? bytes(x.bytesLeft) : "–", timeOfDay(x.since) || "–",
-    x.nextAttempt ? [timeOfDay(x.nextAttempt), " ", h("span", { class: "quiet" }, t("ref.attempts", x.attempts))] : "–", reasonCell(x, x.site, ref)]));
+    x.nextAttempt ? [timeOfDay(x.nextAttempt), " ", h("span", { class: "quiet" }, t("ref.attempts", x.attempts))] : "–", reasonCell(x, x.site, ref, live)]));
 }

@@ -3,53 +3,55 @@
 
 import { h, s, stateWord, swap, glyph } from "./dom.js";
 import { kindOf, severity } from "./states.js";
-import { clock, moment, nameOf, short, span, stamp, timeOfDay } from "./format.js";
-import { verbOf } from "./needs.js";
+import { hint } from "./actions.js";
+import { finder } from "./finder.js";
+import { clock, fullName, moment, nameOf, short, span, stamp, timeOfDay } from "./format.js";
 import { said } from "./sentences.js";
 import { t, stateName } from "./words.js";
-import { steering } from "./steering.js";
-import { facts, link, loading, refLink, section, table } from "./parts.js";
+import { over, retry, rolloutName, rolloutsOf, steer, verbOf } from "./steering.js";
+import { command, facts, groupLink, loading, refLink, section, siteLink, table, withCommands } from "./parts.js";
 
-const over = new Set(["succeeded", "failed", "aborted", "rolled-back"]);
 const manyGroups = 18; // with this many groups, a wave shows marks, and names only groups that are not done
 
+// urgency is highest for rollouts that wait for a person, and lowest for those that have ended.
+const urgency = (r) => (verbOf[r.phase] ? 2 : over.has(r.phase) ? 0 : 1);
+
 export function rolloutsPage(live) {
-  const el = h("div", { class: "page" });
-  return {
-    feeds: ["tree", "rollouts"], title: () => t("rollouts.title"), el,
-    update() {
-      const parts = live.get("rollouts"), error = live.error("rollouts");
-      const list = [...(parts || [])].filter(([k]) => k !== "!").map(([, r]) => r).sort((a, b) => (a.started < b.started ? 1 : -1));
-      swap(el, h("div", { class: "headline" }, h("h1", {}, t("rollouts.title"))),
-        error ? h("p", { class: "callout" }, error.code === "FailedPrecondition" ? t("rollouts.hq") : said(error.message)) : null,
-        !parts ? loading() : list.length === 0 && !error ? h("p", { class: "calm-note" }, t("rollouts.none")) : h("ul", { class: "cards" }, list.map(item)));
-    },
-  };
+  const head = h("div"), out = h("div");
+  const tools = finder("rollouts.search", (r) => [r.id, rolloutName(r), ...r.refs.flatMap((x) => [x.ref, x.source, x.digest]), stateName(r.phase), r.plan, r.actor], {
+    "sort.newest": () => 0, "sort.oldest": (a, b) => Date.parse(a.started) - Date.parse(b.started),
+    "sort.waiting": (a, b) => urgency(b) - urgency(a), "sort.name": (a, b) => rolloutName(a).localeCompare(rolloutName(b), "en", { numeric: true }),
+  }, update);
+  function update() {
+    const error = live.error("rollouts"), all = rolloutsOf(live), list = tools.find(all);
+    tools.el.hidden = all.length === 0;
+    swap(head, h("div", { class: "headline" }, h("h1", {}, t("rollouts.title"))),
+      error ? h("p", { class: "callout" }, error.code === "FailedPrecondition" ? t("rollouts.hq") : said(error.message)) : null);
+    swap(out, !live.get("rollouts") ? loading() : list.length > 0 || error ? h("ul", { class: "cards" }, list.map(rolloutCard))
+      : h("p", { class: "calm-note" }, all.length > 0 ? t("tree.search.none") : withCommands(t("rollouts.none"))));
+  }
+  return { feeds: ["tree", "rollouts"], title: () => t("rollouts.title"), el: h("div", { class: "page" }, head, tools.el, out), key: tools.key, update };
 }
 
-// released names the release file of a rollout, if there is one.
-const released = (r) => (r.release ? r.release.name + " " + r.release.version : "");
-
-const item = (r) => h("li", { class: "item" },
-  h("div", { class: "item-head" }, h("a", { href: "#/rollout/" + encodeURI(r.id), class: "item-name" }, released(r) || r.refs.map((x) => x.ref).join(", ")), stateWord(r.phase, stateName(r.phase))),
+export const rolloutCard = (r) => h("li", { class: "item" },
+  h("div", { class: "item-head" }, h("span", {}, h("a", { href: "#/rollout/" + encodeURI(r.id), class: "item-name" }, rolloutName(r)), " ", h("code", { class: "quiet" }, r.id)), stateWord(r.phase, stateName(r.phase))),
   h("div", { class: "waveline", "aria-hidden": "true" }, Array.from({ length: r.waveCount }, (_, i) => h("span", { class: "dot " + (i + 1 < r.waveNumber ? "past" : i + 1 === r.waveNumber && !over.has(r.phase) ? "now " + kindOf(r.phase) : i + 1 === r.waveNumber ? kindOf(r.phase) : "next") }))),
-  h("p", { class: "quiet" }, [r.waveNumber > r.waveCount ? t("rollouts.over", r.waveCount) : t("rollouts.wave", r.waveNumber, r.waveCount) + (r.wave ? " (" + r.wave + ")" : ""), t("rollouts.plan", r.plan || "–"), t("rollouts.by", r.actor), timeOfDay(r.started)].join(" · ")),
+  h("p", { class: "quiet" }, [r.waveNumber > r.waveCount ? t("rollouts.over", r.waveCount) : t("rollouts.wave", r.waveNumber, r.waveCount) + (r.wave ? " (" + r.wave + ")" : ""), t("rollouts.plan", r.plan || "–"), t("rollouts.by", r.actor), timeOfDay(r.started), r.refs.length === 1 && short(r.refs[0].digest)].filter(Boolean).join(" · ")),
   r.reason ? h("p", {}, said(r.reason)) : null);
 
 export function rolloutPage(live, id) {
-  const el = h("div", { class: "page" }), feed = "rollout:" + id, head = h("div"), rest = h("div"), buttons = steering(id);
+  const el = h("div", { class: "page" }), feed = "rollout:" + id, head = h("div"), rest = h("div");
   return {
     feeds: ["tree", feed], title: () => t("rollout.title", id), el,
     update() {
       const parts = live.get(feed), error = live.error(feed), r = parts?.get("rollout");
-      if (!el.firstChild) el.append(head, buttons.el, rest);
+      if (!el.firstChild) el.append(head, rest);
       if (!r) {
         return swap(head, h("h1", {}, t("rollout.title", id)), error ? h("p", { class: "callout" }, error.code === "NotFound" ? t("rollout.none", id) : error.code === "FailedPrecondition" ? t("rollouts.hq") : said(error.message)) : loading());
       }
       const pick = (prefix) => [...parts].filter(([k]) => k.startsWith(prefix)).sort(([a], [b]) => (a < b ? -1 : 1)).map(([, v]) => v);
       const waves = pick("w/").map((w, i) => ({ ...w, heardAt: w.heardAt, groups: pick(`g/${String(i).padStart(3, "0")}/`) }));
-      buttons.update(r);
-      swap(head, header(r), waits(r, waves));
+      swap(head, header(r), steering(r));
       swap(rest, section(t("rollout.waves"), timeline(r, waves, live)),
         section(t("rollout.receipt"), receipt(pick("s/"))), section(t("rollout.history"), h("ol", { class: "steps" }, pick("t/").reverse().map((x) => h("li", {}, h("time", {}, timeOfDay(x.at)), h("span", {}, said(x.text)), h("span", { class: "quiet" }, x.actor))))));
     },
@@ -59,30 +61,31 @@ export function rolloutPage(live, id) {
 const header = (r) => [
   h("div", { class: "headline" }, h("h1", {}, t("rollout.title", r.id)), stateWord(r.phase, stateName(r.phase))),
   r.reason && !verbOf[r.phase] ? h("p", { class: "reason" }, said(r.reason)) : null,
-  facts([[t("rollout.release"), r.release ? [h("strong", {}, released(r)), r.release.notes ? h("div", { class: "notes" }, r.release.notes) : null] : null], [t("rollout.moves"), r.refs.map((x) => h("div", {}, refLink(x.ref), " → ", h("code", {}, short(x.digest)), x.source !== x.ref ? h("span", { class: "quiet" }, " ", t("rollout.from", x.source)) : null))],
-    [t("rollouts.started"), stamp(r.started)], [t("rollouts.ended"), r.ended ? stamp(r.ended) : null], [t("rollout.plan"), r.plan || "–"], [t("images.by"), r.actor], [t("rollout.nowave"), r.withoutWave?.map((g) => h("div", {}, link("/group/" + g, g)))]]),
+  facts([[t("rollout.release"), r.release ? [h("strong", {}, rolloutName(r)), r.release.notes ? h("div", { class: "notes" }, r.release.notes) : null] : null], [t("rollout.moves"), r.refs.map((x) => h("div", {}, refLink(x.ref), " → ", h("code", {}, short(x.digest)), x.source !== x.ref ? h("span", { class: "quiet" }, " ", t("rollout.from", x.source)) : null))],
+    [t("rollouts.started"), stamp(r.started)], [t("rollouts.ended"), r.ended ? stamp(r.ended) : null], [t("rollout.plan"), r.plan || "–"], [t("images.by"), r.actor], [t("rollout.nowave"), r.withoutWave?.map((g) => h("div", {}, groupLink(g)))]]),
   r.settled ? h("p", { class: "quiet" }, t("rollout.settled")) : null, r.supersededBy ? h("p", { class: "quiet" }, t("rollout.superseded", r.supersededBy)) : null,
 ];
 
-// waits shows the command if the rollout waits for an operator.
-function waits(r, waves) {
-  const verb = verbOf[r.phase];
-  if (!verb) return null;
-  return h("div", { class: "callout" }, h("p", {}, t("rollout.needs", said(r.reason) || stateName(r.phase))), h("code", { class: "command" }, `fanoutctl rollout ${verb} ${r.id}`));
+// steering shows whom the rollout waits for, and the buttons. Readers who lack the one that continues it get the command.
+function steering(r) {
+  const verb = verbOf[r.phase], buttons = ["approve", "reject", "pause", "resume", "rollback"].map((v) => steer(v, r));
+  return h("div", { class: verb ? "steering callout" : "steering" }, verb ? h("p", {}, h("b", {}, t(verb === "approve" ? "rollout.needs.approve" : "rollout.needs.resume")), " ", said(r.reason)) : null,
+    h("p", { class: "buttons" }, buttons, verb && !steer(verb, r) ? command(`fanoutctl rollout ${verb} ${r.id}`) : null), r.settled ? null : hint());
 }
 
 function timeline(r, waves, live) {
   const start = moment(r.started)?.getTime() ?? live.now(), end = Math.max(start + 1000, moment(r.ended)?.getTime() ?? live.now());
   return [h("div", { class: "axis", "aria-hidden": "true" }, h("span", {}, timeOfDay(r.started)), h("span", {}, r.ended ? timeOfDay(r.ended) : t("rollout.now"))),
-    h("ol", { class: "waves" }, waves.map((w, i) => wave(w, i + 1 === r.waveNumber && !over.has(r.phase), start, end, live)))];
+    h("ol", { class: "waves" }, waves.map((w, i) => wave(r, w, i + 1, start, end, live)))];
 }
 
-function wave(w, current, start, end, live) {
-  const done = w.groups.filter((g) => g.phase === "succeeded").length;
+function wave(r, w, number, start, end, live) {
+  const current = number === r.waveNumber && !over.has(r.phase);
+  const [done, back] = ["succeeded", "rolled-back"].map((phase) => w.groups.filter((g) => g.phase === phase).length);
   return h("li", { class: "wave " + kindOf(w.phase) + (current ? " current" : "") },
-    h("div", { class: "wave-head" }, glyph(w.phase, 20), h("h3", {}, w.name), h("span", { class: "state " + kindOf(w.phase) }, stateName(w.phase)), h("span", { class: "quiet" }, t("rollout.groups", done, w.groups.length)), soak(w, live)),
-    bar(w, start, end, live), w.reason ? h("p", { class: "reason" }, said(w.reason)) : null, groups(w),
-    h("ul", { class: "notes" }, w.gates.map((g) => h("li", {}, stateWord(g.result, t("rollout.gate." + g.kind) + " " + t("rollout.gate." + g.when) + ": " + stateName(g.result)), g.url ? [" ", h("code", {}, g.url)] : null, metric(g.metric, g.detail), g.by ? " · " + t("rollouts.by", g.by) : null, g.skipped ? " · " + t("rollout.skipped", said(g.skipped)) : null, g.detail ? h("span", { class: "quiet" }, " ", said(g.detail)) : null)),
+    h("div", { class: "wave-head" }, glyph(w.phase, 20), h("h3", {}, w.name), h("span", { class: "state " + kindOf(w.phase) }, stateName(w.phase)), h("span", { class: "quiet" }, back > 0 ? t("rollout.groups.back", back, w.groups.length) : t("rollout.groups", done, w.groups.length)), soak(r, w, live)),
+    bar(w, start, end, live), w.reason ? h("p", { class: "reason" }, said(w.reason)) : null, groups(w, (g) => retry(r, number, g)),
+    h("ul", { class: "notes" }, w.gates.map((g) => h("li", {}, stateWord(g.result, t("rollout.gate", t("rollout.gate." + g.kind), t("rollout.gate." + g.when), stateName(g.result))), g.url ? [" ", h("code", {}, g.url)] : null, metric(g.metric, g.detail), g.by ? " · " + t("rollouts.by", g.by) : null, g.skipped ? " · " + t("rollout.skipped", said(g.skipped)) : null, g.detail ? h("span", { class: "quiet" }, " ", said(g.detail)) : null)),
       w.window ? h("li", {}, h("code", {}, w.window.join(", ")), " ", w.windowNext ? (moment(w.windowNext).getTime() <= live.now() ? t("rollout.window.open") : t("rollout.window.next", stamp(w.windowNext))) : t("rollout.window.never")) : null,
       h("li", { class: "quiet" }, t("rollout.limits", w.maxConcurrent, w.maxFailures, t("then." + w.onFailure), t("offline." + w.onOffline)), w.deadlineSeconds > 0 ? " · " + t("rollout.deadline", span(w.deadlineSeconds)) : null)));
 }
@@ -105,26 +108,29 @@ function bar(w, start, end, live) {
 }
 
 // soak is a clock that runs down. The agent writes the time down now and then; between that it is counted on from when it was heard.
-function soak(w, live) {
+function soak(r, w, live) {
   if (w.soakSeconds <= 0) return null;
-  if (w.phase !== "soaking") return h("span", { class: "quiet soak" }, w.phase === "succeeded" ? t("rollout.soak.done", span(w.soakSeconds)) : t("rollout.soak.then", span(w.soakSeconds)));
+  if (w.phase !== "soaking") {
+    const done = w.phase === "succeeded" || w.soakedSeconds >= w.soakSeconds;
+    return done || !(w.closed || over.has(r.phase)) ? h("span", { class: "quiet soak" }, t(done ? "rollout.soak.done" : "rollout.soak.then", span(w.soakSeconds))) : null;
+  }
   const soaked = Math.min(w.soakSeconds, w.soakedSeconds + (Date.now() - (w.heardAt ?? Date.now())) / 1000), left = w.soakSeconds - soaked, round = 2 * Math.PI * 15;
   return h("span", { class: "soak running" }, s("svg", { viewBox: "0 0 40 40", width: 40, height: 40, "aria-hidden": "true" }, s("circle", { class: "rail", cx: 20, cy: 20, r: 15 }),
     s("circle", { class: "hand", cx: 20, cy: 20, r: 15, "stroke-dasharray": `${(round * soaked / w.soakSeconds).toFixed(1)} ${round.toFixed(1)}`, transform: "rotate(-90 20 20)" })),
   h("span", {}, h("b", { class: "clock" }, clock(left)), " ", h("span", { class: "quiet" }, t("rollout.soak.left", "", span(w.soakSeconds)).trim())));
 }
 
-function groups(w) {
-  const chip = (g) => h("li", { class: "groupchip " + kindOf(g.phase) }, glyph(g.phase), link("/group/" + g.group, g.group), h("span", { class: "quiet" }, stateName(g.phase)), g.reason ? h("span", { class: "why" }, said(g.reason)) : null);
+function groups(w, button) {
+  const chip = (g) => h("li", { class: "groupchip " + kindOf(g.phase) }, glyph(g.phase), groupLink(g.group), h("span", { class: "quiet" }, stateName(g.phase)), g.reason ? h("span", { class: "why" }, said(g.reason)) : null, button(g));
   const sorted = [...w.groups].sort((a, b) => (severity[b.phase] ?? 5) - (severity[a.phase] ?? 5) || (a.group < b.group ? -1 : 1));
   if (sorted.length <= manyGroups) return h("ul", { class: "groupchips" }, sorted.map(chip));
-  return [h("div", { class: "cells" }, sorted.map((g) => h("a", { class: "cell", href: "#/group/" + encodeURI(g.group), "aria-label": t("ref.cell", g.group, stateName(g.phase)), title: nameOf(g.group) + " · " + stateName(g.phase), "data-key": "g " + g.group }, glyph(g.phase, 18)))),
-    h("ul", { class: "groupchips" }, sorted.filter((g) => g.phase === "failed" || g.phase === "offline").slice(0, manyGroups).map(chip))];
+  return [h("div", { class: "cells" }, sorted.map((g) => h("a", { class: "cell", href: "#/group/" + encodeURI(g.group), "aria-label": t("ref.cell", fullName(g.group), stateName(g.phase)), title: nameOf(g.group) + " · " + stateName(g.phase), "data-key": "g " + g.group }, glyph(g.phase, 18)))),
+    h("ul", { class: "groupchips" }, sorted.filter((g) => ["failed", "offline", "skipped"].includes(g.phase)).slice(0, manyGroups).map(chip))];
 }
 
 function receipt(sites) {
   if (sites.length === 0) return h("p", { class: "quiet" }, t("none"));
   const sorted = [...sites].sort((a, b) => (severity[b.state] ?? 5) - (severity[a.state] ?? 5) || (a.group < b.group ? -1 : 1));
   return table([t("site"), t("ref"), t("site.state"), t("ref.shows"), t("time"), t("ref.why")], sorted.slice(0, 200).map((x) => [
-    [link("/site/" + x.site, x.site), " ", h("span", { class: "quiet" }, x.group)], h("span", { class: "mono" }, x.ref), stateWord(x.state, stateName(x.state)), x.digest ? h("code", {}, short(x.digest)) : "–", timeOfDay(x.time) || "–", said(x.reason) || "–"]));
+    siteLink(x), h("span", { class: "mono" }, x.ref), stateWord(x.state, stateName(x.state)), x.digest ? h("code", {}, short(x.digest)) : "–", timeOfDay(x.time) || "–", said(x.reason) || "–"]));
 }

@@ -1,12 +1,13 @@
 // The pages for the tree, a group and a site.
 
 import { h, stateWord, swap, glyph } from "./dom.js";
+import { action } from "./actions.js";
 import { Diagram } from "./diagram.js";
 import { acceptedAt, away, cards, counts, groupsOf, inShadow, remaining, sitesOf } from "./fabric.js";
 import { alarm, severity } from "./states.js";
-import { ago, bytes, count, parentOf, short, span, stamp, timeOfDay } from "./format.js";
+import { ago, bytes, count, fullName, groupName, nameOf, parentOf, short, span, stamp, timeOfDay } from "./format.js";
 import { t, stateName } from "./words.js";
-import { facts, link, loading, refLink, section, table } from "./parts.js";
+import { facts, groupLink, link, loading, refLink, section, table } from "./parts.js";
 import { few } from "./layout.js";
 import { needs } from "./needs.js";
 import { fixOf, original, reasonOf, said } from "./sentences.js";
@@ -43,27 +44,35 @@ export function treePage(live, go) {
 export function groupPage(live, path, go) {
   const el = h("div", { class: "page" });
   return {
-    feeds: ["tree"], title: () => t("group.title", path), el,
+    feeds: ["tree"], title: () => t("group.title", groupName(path)), el,
     update() {
       const groups = groupsOf(live.get("tree")), g = groups.find((x) => x.group === path);
       if (!live.get("tree")) return swap(el, loading());
       if (!g) return swap(el, h("h1", {}, path), h("p", {}, t("group.none")));
-      const all = groups.filter((x) => x.group.startsWith(path + "/")), below = all.length > few ? problemsAndChildren(all) : all;
-      swap(el, h("div", { class: "headline" }, h("h1", {}, crumbs(path)), stateWord(g.state, stateName(g.state)), accepted(g.members)),
+      const all = groups.filter((x) => x.group.startsWith(path + "/")), below = all.length > few ? problemsAndChildren(all) : all, frozen = frozenAt(groups, path);
+      swap(el, h("div", { class: "headline" }, h("h1", {}, crumbs(path)), g.displayName ? h("code", { class: "quiet" }, path) : null, stateWord(g.state, stateName(g.state)), accepted(g.members)),
         g.state === "unreachable" && g.answers ? h("p", { class: "sum" }, t("group.answers", g.root)) : null, g.reason ? h("p", { class: "reason" }, said(g.reason)) : null, doing(groupFix(g)),
         facts([
-          [t(away(g) ? "group.parent.was" : "group.parent"), g.parent ? link("/group/" + g.parent, g.parent) : t("group.hq")], [t("group.root"), g.root ? [link("/site/" + g.root, g.root), " ", h("span", { class: "quiet" }, t("group.term", count(g.term)))] : t("none")],
+          [t(away(g) ? "group.parent.was" : "group.parent"), g.parent ? groupLink(g.parent) : t("group.hq")], [t("group.root"), g.root ? [link("/site/" + g.root, g.root), " ", h("span", { class: "quiet" }, t("group.term", count(g.term)))] : t("none")],
           [t("group.carrier"), g.carrier ? link("/site/" + g.carrier, g.carrier) : null], [t("group.revision"), count(g.revision)], [t("lag.label"), lag(g)],
           [t("group.contact"), contact(g, g.answers, live)], [t("group.labels"), Object.entries(g.labels).map(([k, v]) => h("code", {}, k + "=" + v, " "))],
-          [t("group.freeze"), g.freeze ? t("group.freeze.value", stamp(g.freeze.until), g.freeze.by, g.freeze.reason) : null],
+          [t("group.freeze"), frozen ? [frozen === g ? null : [groupLink(frozen.group), " "], t("group.freeze.value", stamp(frozen.freeze.until), frozen.freeze.by, frozen.freeze.reason)] : null],
         ]),
+        h("p", { class: "buttons" }, frozen ? action("thaw", { group: frozen.group }, t("ask.thaw", fullName(frozen.group))) : null, frozen === g ? null : action("freeze", { group: path }, t("ask.freeze", fullName(path))),
+          g.tier > 0 ? link("/link/" + path, t("links.title", groupName(path))) : null),
         section(t("group.members"), table([t("site"), t("site.state"), t("site.bytes"), t("site.rate"), t("reason")], g.members.map((m) => [
           [link("/site/" + m.site, m.site), m.site === g.root ? h("span", { class: "tag" }, t("root")) : null, m.site === g.carrier ? h("span", { class: "tag" }, t("carrier")) : null, inShadow(m) ? h("span", { class: "tag" }, t("shadow")) : null],
           [stateWord(m.state, stateName(m.state)), accepted([m])], m.bytesLeft > 0 ? bytes(m.bytesLeft) : "–", m.rate > 0 ? t("rate", bytes(m.rate)) : "–", because(m)]))),
-        below.length > 0 ? section(t("group.children"), table([t("group"), t("site.state"), t("lag.label"), t("reason")], below.map((x) => [link("/group/" + x.group, x.group), stateWord(x.state, stateName(x.state)), lag(x), said(x.reason) || "–"])),
+        below.length > 0 ? section(t("group.children"), table([t("group"), t("site.state"), t("lag.label"), t("reason")], below.map((x) => [groupLink(x.group), stateWord(x.state, stateName(x.state)), lag(x), said(x.reason) || "–"])),
           all.length > below.length ? h("p", { class: "quiet" }, t("group.folded", count(all.length - below.length))) : null) : null);
     },
   };
+}
+
+// frozenAt returns the group whose freeze applies to a group: that group itself, or one above it.
+function frozenAt(groups, path) {
+  const frozen = groups.filter((x) => x.freeze && (path + "/").startsWith(x.group + "/"));
+  return frozen.find((x) => x.freeze.since === frozen.at(-1).freeze.since);
 }
 
 // problemsAndChildren returns the groups with a problem, and then the topmost of the others.
@@ -90,7 +99,7 @@ const contact = (x, answers, live) => (answers && x.lastContact && live.connecte
 
 // groupFix returns what to do about a group or members that don't respond.
 function groupFix(g) {
-  if (away(g) && !g.members.some((m) => m.site === g.root && stopped(m))) return t(g.parent ? "away.fix.link" : "away.fix", g.root || g.group, g.parent);
+  if (away(g) && !g.members.some((m) => m.site === g.root && stopped(m))) return t(g.parent ? "away.fix.link" : "away.fix", g.root || groupName(g.group), groupName(g.parent));
   const lost = g.members.filter((m) => m.state === "unreachable" && !stopped(m)).map((m) => m.site);
   return [lost.length > 0 ? t("away.fix", lost.join(", ")) : "", ...g.members.filter(stopped).map((m) => m.site + ": " + fixOf(m))].filter(Boolean).join("; ");
 }
@@ -101,12 +110,12 @@ const stopped = (m) => ["state-differs", "certificate-revoked", "certificate-end
 // unheard reports whether a site is not reporting.
 const unheard = (m) => m.state === "unreachable" || m.state === "unknown";
 
-const crumbs = (path) => path.split("/").flatMap((name, i, all) => [i > 0 ? h("span", { class: "slash" }, "/") : null, i < all.length - 1 ? link("/group/" + all.slice(0, i + 1).join("/"), name) : name]);
+const crumbs = (path, last = true) => [parentOf(path) ? [crumbs(parentOf(path), false), h("span", { class: "slash" }, "/")] : null, last ? nameOf(path) : link("/group/" + path, nameOf(path))];
 
 export function sitePage(live, name) {
   const el = h("div", { class: "page" }), feed = "pending:" + name;
   return {
-    feeds: ["tree", feed], title: () => t("site.title", name), el,
+    feeds: ["tree", "rollouts", feed], title: () => t("site.title", name), el,
     update() {
       const sites = sitesOf(groupsOf(live.get("tree"))), m = sites.find((x) => x.site === name);
       if (!live.get("tree")) return swap(el, loading());
@@ -114,10 +123,11 @@ export function sitePage(live, name) {
       const roles = [m.root ? t("root") : null, m.carrier ? t("carrier") : null, m.state === "witness" ? stateName("witness") : null].filter(Boolean);
       swap(el, h("div", { class: "headline" }, h("h1", {}, name), stateWord(m.state, stateName(m.state)), accepted([m])),
         m.reason ? h("p", { class: "reason" }, because(m)) : null, doing(m.state === "unreachable" && !stopped(m) ? t("away.fix", name) : fixOf(m)),
+        m.faults?.split("\n").map((fault) => h("p", { class: "callout" }, said(fault))),
         facts([
-          [t("group"), link("/group/" + m.group, m.group)], [t("site.roles"), roles.join(", ") || t("site.member")],
+          [t("group"), groupLink(m.group)], [t("site.roles"), roles.join(", ") || t("site.member")],
           [t("site.registry"), m.registryType === "none" ? t("site.noregistry") : [m.registry, " ", h("span", { class: "quiet" }, m.registryType)]], [t("site.version"), m.version],
-          [t("site.revision"), count(m.revision)], [t("lag.label"), m.registryType === "none" || (unheard(m) && !m.lag && !m.lagSeconds) ? null : lag(m)], [t("site.refs"), count(m.pending)], [t("site.bytes"), m.bytesLeft > 0 ? bytes(m.bytesLeft) : t("none")], [t("site.rate"), m.rate > 0 ? t("rate", bytes(m.rate)) : "–"],
+          [t("site.revision"), count(m.revision)], [t("lag.label"), m.registryType === "none" || (unheard(m) && !m.lag && !m.lagSeconds) ? null : lag(m)], [t("site.todeliver"), count(m.pending)], [t("site.bytes"), m.bytesLeft > 0 ? bytes(m.bytesLeft) : t("none")], [t("site.rate"), m.rate > 0 ? t("rate", bytes(m.rate)) : "–"],
           [t("site.eta"), remaining(m) > 0 ? t("eta", span(remaining(m))) : null], [t("site.contact"), contact(m, !unheard(m), live)],
           [t("site.disk"), diskSpace(m.disk)], [t("site.registrydisk"), diskSpace(m.registryDisk)], [t("site.certificate"), m.certificateExpires ? t("site.certificate.value", stamp(m.certificateExpires)) : null],
           [t("site.existing"), m.existingImages > 0 ? t("site.existing.value", m.existingImages) : null], [t("site.platforms"), m.platforms],
@@ -141,6 +151,6 @@ function pending(live, feed, m) {
   if (refs.length === 0) return h("p", { class: "calm-note" }, glyph("synced"), " ", t("site.pending.none"));
   return [table([t("ref"), t("site.state"), t("ref.left"), t("ref.since"), t("ref.next"), t("ref.why")], refs.map((r) => [
     refLink(r.ref), stateWord(r.state, stateName(r.state)), r.bytesLeft > 0 ? bytes(r.bytesLeft) : "–", timeOfDay(r.since) || "–", r.nextAttempt ? [timeOfDay(r.nextAttempt), " ", h("span", { class: "quiet" }, t("ref.attempts", r.attempts))] : "–",
-    [reasonCell(r, m.site, r.ref), r.digest && r.digest !== r.want ? h("span", { class: "quiet" }, " ", t("ref.shows"), " ", short(r.digest)) : null]])),
+    [reasonCell({ ...r, group: m.group }, m.site, r.ref, live), r.digest && r.digest !== r.want ? h("span", { class: "quiet" }, " ", t("ref.shows"), " ", short(r.digest)) : null]])),
   m.pending > refs.length ? h("p", { class: "quiet" }, t("site.pending.more", count(m.pending - refs.length))) : null];
 }

@@ -1,11 +1,13 @@
-// The buttons that change a rollout. They are there for readers who are logged in and have the role.
+// The buttons that change a rollout, and the rollout that a ref waits for.
 
-import { h, swap } from "./dom.js";
-import { ask, change } from "./live.js";
-import { said } from "./sentences.js";
-import { t, stateName } from "./words.js";
+import { action } from "./actions.js";
+import { fullName } from "./format.js";
+import { t } from "./words.js";
 
-const over = new Set(["succeeded", "failed", "aborted", "rolled-back"]);
+export const over = new Set(["succeeded", "failed", "aborted", "rolled-back"]);
+
+// verbOf maps phases of a rollout that wait for a person to the command that continues it.
+export const verbOf = { "awaiting-approval": "approve", paused: "resume" };
 
 // fits reports whether a rollout's state allows a verb.
 function fits(verb, r) {
@@ -25,54 +27,21 @@ export function taken(r) {
   return [...refs].map(([id, list]) => " " + t("ask.taken", id, list.slice(0, most).join(", ") + (list.length > most ? ", …" : "")));
 }
 
-// steering returns the buttons for a rollout. Each one first says what it does, and then shows the answer.
-export function steering(id) {
-  const el = h("section", { class: "steering" });
-  if (!document.documentElement.dataset.login) return { el, update() {} };
-  const path = "rollouts/" + encodeURIComponent(id);
-  let verbs = [], asking = "", busy = false, answer = "", shown, last;
-  const learn = () => ask(path + "/actions").then((doc) => { verbs = doc.actions; draw(); }, () => {});
-  const draw = () => {
-    if (!last) return;
-    const now = verbs.filter((v) => fits(v, last));
-    if (asking && !now.includes(asking)) asking = "";
-    swap(el, now.length > 0 ? h("h2", {}, t("act.title")) : null,
-      asking ? h("div", { class: "callout", role: "group" }, h("p", {}, t("ask." + asking, id), asking === "rollback" ? taken(last) : null),
-        h("button", { type: "button", "data-sure": asking, "data-key": "sure", disabled: busy }, t("act." + asking)), " ", h("button", { type: "button", "data-cancel": true, "data-key": "cancel", disabled: busy }, t("act.cancel")))
-        : h("p", {}, now.map((v) => [h("button", { type: "button", "data-verb": v, "data-key": "act " + v }, t("act." + v)), " "])),
-      h("p", { role: "status" }, busy ? t("act.busy") : answer));
-  };
-  el.addEventListener("click", async (e) => {
-    const b = e.target.closest("button");
-    if (!b || busy) return;
-    const verb = b.dataset.sure;
-    if (!verb) {
-      asking = b.dataset.verb || "";
-      answer = "";
-      draw();
-      el.querySelector("[data-cancel]")?.focus();
-      return;
-    }
-    busy = true;
-    draw();
-    try {
-      const doc = await change(path + "/" + verb);
-      answer = doc.unchanged ? t("act.unchanged", t("act." + verb), said(doc.unchanged)) : t("act.done", t("act." + verb), stateName(doc.phase));
-    } catch (err) {
-      answer = t("act.failed", t("act." + verb), said(err.message));
-    }
-    busy = false;
-    asking = "";
-    draw();
-    learn();
-  });
-  return {
-    el,
-    update(r) {
-      last = r;
-      if (shown !== r.phase) learn(); // a role may have changed, too
-      shown = r.phase;
-      draw();
-    },
-  };
+// rolloutName names a rollout by its release file, or else by its refs and the versions that they get.
+export const rolloutName = (r) => (r.release ? r.release.name + " " + r.release.version : r.refs.map((x) => x.ref + version(x)).join(", "));
+const version = (x) => (x.source && x.source !== ":" && x.source !== x.ref ? ` (${x.source.replace(x.ref.replace(/[^:]*$/, ""), "")})` : "");
+
+// steer returns the button for a verb, or null if the rollout's state or the reader's roles do not allow it.
+export function steer(verb, r) {
+  const state = verb === "pause" || verb === "rollback" ? undefined : r.waveNumber + " " + r.since; // the next gate is another question
+  const question = t("ask." + verb, r.id + " · " + rolloutName(r), r.wave) + (verb === "rollback" ? taken(r).join("") : "");
+  return fits(verb, r) ? action(verb, { rollout: r.id, state }, question) : null;
 }
+
+// retry returns the button for a group of the wave with this number, or null.
+export const retry = (r, number, g) => ((g.phase === "failed" || g.phase === "skipped") && number >= r.waveNumber && !over.has(r.phase) && ![r.phase, r.resumePhase].includes("rolling-back")
+  ? action("retry", { rollout: r.id, group: g.group }, t("ask.retry", fullName(g.group), r.id)) : null);
+
+// rolloutsOf returns the rollouts of a ref, or all, newest first.
+export const rolloutsOf = (live, ref) => [...(live.get("rollouts") || [])].filter(([k, r]) => k !== "!" && (!ref || r.refs.some((x) => x.ref === ref)))
+  .map(([, r]) => r).sort((a, b) => Date.parse(b.started) - Date.parse(a.started));

@@ -189,7 +189,7 @@ func (rs *Readers) Reader(r *http.Request) *web.Reader {
 		return nil
 	}
 	person := guard.PersonOf(p)
-	who := &web.Reader{User: person.Name, Fabric: rs.page, Steering: steering{rs, p, r.RemoteAddr},
+	who := &web.Reader{User: person.Name, Fabric: rs.page, Changes: changes{rs, p, r.RemoteAddr},
 		TeamsOmitted: p.TeamsOmitted}
 	groups, all := access.Views(rs.guard.Tables.Access(), person)
 	if rs.guard.Ready != nil && rs.guard.Ready() != nil {

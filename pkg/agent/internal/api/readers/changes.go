@@ -1,0 +1,54 @@
+package readers
+
+import (
+	"context"
+	"path"
+	"slices"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/auth/login"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/web"
+)
+
+// changes calls the admin service in the name of a person. It implements web.Changes.
+type changes struct {
+	readers *Readers
+	person  *login.Person
+	address string
+}
+
+// Allowed implements web.Changes.
+func (s changes) Allowed(ctx context.Context, all []web.Change) []web.Change {
+	g := s.readers.guard
+	return slices.DeleteFunc(all, func(c web.Change) bool {
+		var also func(context.Context) error
+		if req, ok := c.Request.(*adminv1.SteerRolloutRequest); ok && req.GetVerb() == catalog.SteerApprove {
+			also = func(ctx context.Context) error { return guard.AllowApproval(ctx, g.Tables.Rollout(req.GetId())) }
+		}
+		return g.May(call(ctx, s.person, s.address), c.Method, c.Request, also) != nil
+	})
+}
+
+// Make implements web.Changes. It calls the handler as a gRPC server does, with the guard as the interceptor.
+func (s changes) Make(ctx context.Context, c web.Change) error {
+	methods := adminv1.AdminService_ServiceDesc.Methods
+	m := methods[slices.IndexFunc(methods, func(m grpc.MethodDesc) bool { return m.MethodName == path.Base(c.Method) })]
+	decode := func(req any) error {
+		proto.Merge(req.(proto.Message), c.Request)
+		return nil
+	}
+	check := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+		return s.readers.guard.Do(ctx, c.Method, req, handler)
+	}
+	resp, err := m.Handler(s.readers.page.Server, call(ctx, s.person, s.address), decode, check)
+	if err == nil {
+		proto.Merge(c.Response, resp.(proto.Message))
+	}
+	return err
+}

@@ -1,0 +1,178 @@
+package web
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/fanout-io/fanout/internal/rules/budget"
+	"github.com/fanout-io/fanout/internal/text/duration"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Changes calls AdminService in the name of a reader. The agent checks and logs these calls like all others.
+type Changes interface {
+	// Allowed returns the changes that the reader's roles allow, so that the page can hide the other buttons.
+	Allowed(ctx context.Context, changes []Change) []Change
+	// Make makes a change, and fills its Response. Errors are gRPC statuses.
+	Make(ctx context.Context, c Change) error
+}
+
+// Change is the call behind a button.
+type Change struct {
+	// Verb names the button, such as "approve".
+	Verb string
+	// Method is the full name of a method of AdminService.
+	Method            string
+	Request, Response proto.Message
+}
+
+var (
+	rolloutVerbs = []string{catalog.SteerApprove, catalog.SteerReject, catalog.SteerPause, catalog.SteerResume, catalog.SteerRollback}
+	allVerbs     = append(slices.Clone(rolloutVerbs), catalog.SteerRetry, "settle", "allow", "restore", "override", "end-override", "freeze", "thaw")
+
+	errNoAction = status.Error(codes.NotFound, "the page has no such action")
+)
+
+func steer(verb string, form url.Values) Change {
+	req := &adminv1.SteerRolloutRequest{Id: form.Get("rollout"), Verb: verb, Group: form.Get("group"), Reason: form.Get("reason")}
+	return Change{verb, adminv1.AdminService_SteerRollout_FullMethodName, req, &adminv1.SteerRolloutResponse{}}
+}
+
+// changeOf returns the change that a form asks for. If a value is not valid, it returns an error, too, and the change is
+// only good for checking roles.
+func changeOf(verb string, form url.Values) (Change, error) {
+	group, reason := form.Get("group"), form.Get("reason")
+	switch verb {
+	case "settle":
+		req := &adminv1.SettleConflictRequest{Ref: form.Get("ref"), Keep: form.Get("keep")}
+		return Change{verb, adminv1.AdminService_SettleConflict_FullMethodName, req, &adminv1.SettleConflictResponse{}}, nil
+	case "allow":
+		req := &adminv1.AllowDeletionsRequest{Refs: strings.Fields(form.Get("ref"))}
+		return Change{verb, adminv1.AdminService_AllowDeletions_FullMethodName, req, &adminv1.AllowDeletionsResponse{}}, nil
+	case "restore":
+		req := &adminv1.RestoreDeletionsRequest{Refs: strings.Fields(form.Get("ref"))}
+		return Change{verb, adminv1.AdminService_RestoreDeletions_FullMethodName, req, &adminv1.RestoreDeletionsResponse{}}, nil
+	case "override", "end-override":
+		var err error
+		req := &adminv1.OverrideRateRequest{Group: group}
+		if verb == "override" {
+			req.Override, err = overrideOf(form)
+		}
+		return Change{verb, adminv1.AdminService_OverrideRate_FullMethodName, req, &adminv1.OverrideRateResponse{}}, err
+	case "freeze", "thaw":
+		var err error
+		req := &adminv1.SetFreezeRequest{Group: group, Thaw: verb == "thaw", Reason: reason}
+		if verb == "freeze" {
+			req.Until, err = endOf(form)
+		}
+		return Change{verb, adminv1.AdminService_SetFreeze_FullMethodName, req, &adminv1.SetFreezeResponse{}}, err
+	}
+	if !slices.Contains(allVerbs, verb) {
+		return Change{}, errNoAction
+	}
+	return steer(verb, form), nil
+}
+
+func overrideOf(form url.Values) (*catalogv1.RateOverride, error) {
+	rate, err := budget.ParseRate(strings.TrimSpace(form.Get("rate")))
+	if err != nil {
+		return nil, status.Error(codes.InvalidArgument, "the rate is not valid; write one such as 10Mbps, 0 or unlimited")
+	}
+	until, err := endOf(form)
+	return &catalogv1.RateOverride{Rate: rate, Until: until, Reason: form.Get("reason")}, err
+}
+
+// endOf returns when an override or a freeze ends. The agent knows the upper limits.
+func endOf(form url.Values) (*timestamppb.Timestamp, error) {
+	d, err := duration.Parse(form.Get("for"))
+	if err != nil || d < time.Second {
+		return nil, status.Error(codes.InvalidArgument, "the duration is not valid; write one such as 2h")
+	}
+	return timestamppb.New(time.Now().Add(d)), nil
+}
+
+// allowed returns the verbs that a reader may use for the rollout, the refs or the group in a form.
+func allowed(ctx context.Context, who *Reader, verbs []string, form url.Values) RolloutActions {
+	changes := make([]Change, len(verbs))
+	for i, verb := range verbs {
+		changes[i], _ = changeOf(verb, form) // roles do not depend on the values that may be missing
+	}
+	doc := RolloutActions{SchemaVersion: view.SchemaVersion, Actions: []string{}}
+	for _, c := range who.changes().Allowed(ctx, changes) {
+		doc.Actions = append(doc.Actions, c.Verb)
+	}
+	return doc
+}
+
+// act makes a change for a reader.
+func (s *Server) act(r *http.Request, who *Reader, c Change) (any, error) {
+	// Other web sites could make the browser send this request, with the cookie of the reader.
+	if err := s.origin.Check(r); err != nil {
+		return nil, status.Error(codes.PermissionDenied, "this request comes from another web site")
+	}
+	if err := who.changes().Make(r.Context(), c); err != nil {
+		return nil, err
+	}
+	s.hub.refresh()
+	doc := RolloutAction{SchemaVersion: view.SchemaVersion}
+	switch resp := c.Response.(type) {
+	case *adminv1.SteerRolloutResponse:
+		doc.Phase, doc.Unchanged = resp.GetRollout().GetPhase(), view.Clean(resp.GetUnchanged())
+	case *adminv1.AllowDeletionsResponse:
+		doc.Except = uint64(resp.GetChanged())
+	case *adminv1.SetFreezeResponse:
+		for _, shorter := range resp.GetShorter() {
+			doc.Except += shorter.GetRefs()
+		}
+	}
+	return doc, nil
+}
+
+func (r *Reader) changes() Changes {
+	if r.Changes != nil {
+		return r.Changes
+	}
+	return onlySteering{r.Steering}
+}
+
+// onlySteering is the Changes of a reader who has at most a Steering.
+type onlySteering struct{ steering Steering }
+
+// request returns the request of a change, or nil if Steering can't make it.
+func (s onlySteering) request(c Change) *adminv1.SteerRolloutRequest {
+	if req, ok := c.Request.(*adminv1.SteerRolloutRequest); ok && s.steering != nil && req.GetGroup() == "" {
+		return req
+	}
+	return nil
+}
+
+func (s onlySteering) Allowed(ctx context.Context, changes []Change) []Change {
+	return slices.DeleteFunc(changes, func(c Change) bool {
+		req := s.request(c)
+		return req.GetId() == "" || !slices.Contains(s.steering.Verbs(ctx, req.GetId()), c.Verb)
+	})
+}
+
+func (s onlySteering) Make(ctx context.Context, c Change) error {
+	req := s.request(c)
+	if req == nil {
+		return errNoAction
+	}
+	resp, err := s.steering.Steer(ctx, req.GetId(), c.Verb)
+	if err == nil {
+		proto.Merge(c.Response, resp)
+	}
+	return err
+}
