@@ -65,7 +65,7 @@ type commandGroup struct {
 func (a *app) commands() []commandGroup {
 	return []commandGroup{
 		{dailyCommands, []*cobra.Command{
-			a.statusCommand(), a.treeCommand(), a.whereCommand(), a.whyCommand(),
+			a.statusCommand(), a.uiCommand(), a.treeCommand(), a.whereCommand(), a.whyCommand(),
 			a.publishCommand(), a.promoteCommand(), a.rolloutCommand(), a.applyCommand(), a.getCommand(),
 		}},
 		{"Release Commands:", []*cobra.Command{

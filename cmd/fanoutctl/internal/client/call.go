@@ -25,6 +25,13 @@ func Call[Req, Resp any](ctx context.Context,
 	return r, silent(ctx, err)
 }
 
+// Invoke is Call for a method that is given by its full name.
+func (c *Client) Invoke(ctx context.Context, method string, req, resp any) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, Silence, ErrSilence)
+	defer cancel()
+	return silent(ctx, c.conn.Invoke(ctx, method, req, resp))
+}
+
 // Each calls a method that answers with a stream, and calls f for each message. It returns ErrSilence if a
 // message takes longer than limit; 0 means no limit.
 func Each[Req, Resp any](ctx context.Context, limit time.Duration,

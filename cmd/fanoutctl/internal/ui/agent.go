@@ -1,0 +1,121 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/web"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Agent implements web.Fabric and web.Changes with calls to an agent. Those interfaces describe the methods.
+type Agent struct {
+	Client *client.Client
+	Group  string // of the agent
+	Region string // the top group on the page; empty: the agent's group
+}
+
+func (a Agent) Tree(ctx context.Context, req *adminv1.TreeRequest, send func(*adminv1.TreeResponse) error) error {
+	req.Group = cmp.Or(req.GetGroup(), a.Region)
+	return client.Each(ctx, 0, a.Client.Tree, req, send)
+}
+
+func (a Agent) Where(ctx context.Context, req *adminv1.WhereRequest, send func(*adminv1.WhereResponse) error) error {
+	req.Group = a.Region
+	return client.Each(ctx, 0, a.Client.Where, req, send)
+}
+
+func (a Agent) Pending(ctx context.Context, req *adminv1.PendingRequest, send func(*adminv1.PendingResponse) error) error {
+	return client.Each(ctx, 0, a.Client.Pending, req, send)
+}
+
+func (a Agent) Rollouts(ctx context.Context, req *adminv1.RolloutsRequest, send func(*adminv1.RolloutsResponse) error) error {
+	return client.Each(ctx, 0, a.Client.Rollouts, req, send)
+}
+
+func (a Agent) Images(ctx context.Context, req *adminv1.ImagesRequest, send func(*adminv1.ImagesResponse) error) error {
+	return client.Each(ctx, client.Silence, a.Client.Images, req, send)
+}
+
+func (a Agent) Events(ctx context.Context, req *adminv1.EventsRequest, send func(*adminv1.EventsResponse) error) error {
+	return client.Each(ctx, 0, a.Client.Events, req, send)
+}
+
+func (a Agent) Why(ctx context.Context, req *adminv1.WhyRequest) (*adminv1.WhyResponse, error) {
+	return client.Call(ctx, a.Client.Why, req)
+}
+
+func (a Agent) Links(ctx context.Context, req *adminv1.LinksRequest) (*adminv1.LinksResponse, error) {
+	req.Group = cmp.Or(req.GetGroup(), a.Region)
+	return client.Call(ctx, a.Client.Links, req)
+}
+
+func (a Agent) Conflicts(ctx context.Context) (*adminv1.ConflictsResponse, error) {
+	return client.Call(ctx, a.Client.Conflicts, &adminv1.ConflictsRequest{})
+}
+
+func (a Agent) Deletions(ctx context.Context) (*adminv1.DeletionsResponse, error) {
+	return client.Call(ctx, a.Client.Deletions, &adminv1.DeletionsRequest{})
+}
+
+func (a Agent) Version(ctx context.Context) (*adminv1.VersionResponse, error) {
+	return client.Call(ctx, a.Client.Version, &adminv1.VersionRequest{})
+}
+
+func (a Agent) Make(ctx context.Context, c web.Change) error {
+	return a.Client.Invoke(ctx, c.Method, c.Request, c.Response)
+}
+
+// Allowed applies the agent's roles here, as "fanoutctl access can" does.
+func (a Agent) Allowed(ctx context.Context, changes []web.Change) []web.Change {
+	roles, err := client.Call(ctx, a.Client.Access, &adminv1.AccessRequest{})
+	var rollout *catalogv1.Rollout
+	keep := func(r *adminv1.RolloutsResponse) error {
+		if list := r.GetRollouts(); len(list) > 0 {
+			rollout = list[0]
+		}
+		return nil
+	}
+	return slices.DeleteFunc(changes, func(c web.Change) bool {
+		if req, _ := c.Request.(*adminv1.SteerRolloutRequest); err == nil && req.GetId() != "" && req.GetId() != rollout.GetId() {
+			err = client.Each(ctx, client.Silence, a.Client.Rollouts, &adminv1.RolloutsRequest{Id: req.GetId()}, keep)
+		}
+		return err != nil || !may(roles, a.Group, rollout, c)
+	})
+}
+
+// may reports whether the caller's roles allow a change at an agent of a group.
+func may(roles *adminv1.AccessResponse, group string, rollout *catalogv1.Rollout, c web.Change) bool {
+	table, person := roles.GetAccess(), access.Person{Name: roles.GetCaller()}
+	if strings.HasPrefix(person.Name, access.OIDC) { // only the agent knows their teams, so assume all
+		for _, b := range table.GetBindings() {
+			person.Teams = append(person.Teams, b.GetTeams()...)
+		}
+	}
+	action := access.Action{Verb: access.Methods[c.Method].VerbFor(c.Request), Group: group}
+	var refs []string
+	switch req := c.Request.(type) {
+	case *adminv1.SteerRolloutRequest:
+		for _, item := range rollout.GetItems() {
+			refs = append(refs, item.GetRepository())
+		}
+	case interface{ GetRef() string }:
+		refs = []string{req.GetRef()}
+	case interface{ GetRefs() []string }:
+		refs = req.GetRefs()
+	case interface{ GetGroup() string }:
+		action.Group = cmp.Or(req.GetGroup(), group)
+	}
+	for _, ref := range refs {
+		repository, _, _ := strings.Cut(ref, ":")
+		action.Repositories = append(action.Repositories, repository)
+	}
+	return access.Check(table, person, action) == nil &&
+		(c.Verb != catalog.SteerApprove || access.MayApprove(table, person, rollout.GetActor()) == nil)
+}

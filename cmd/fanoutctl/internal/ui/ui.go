@@ -1,0 +1,101 @@
+// Package ui serves the web page on this machine, with the rights of the user of fanoutctl.
+//
+// Whoever can use this server acts as that user, so it admits one browser only. The printed address has a secret in
+// its fragment. The page trades that secret, once, for a key, and sends the key with each request to the API.
+//
+// The key is not a cookie, because a browser sends the cookies of 127.0.0.1 to all its ports, and so to every other
+// local server. The page keeps the key in localStorage, which is separate for each port. A browser never adds the
+// key to a request by itself, so other web sites can't make it act.
+package ui
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/subtle"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"sync/atomic"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/web"
+)
+
+// keyHeader carries the secret to POST /login, and the key to the API.
+const keyHeader = "Fanout-Key"
+
+// Server is the page for one browser. It is safe for concurrent use.
+type Server struct {
+	page        *web.Server
+	user        *web.Reader
+	secret, key string
+	used        atomic.Bool // the secret was traded for the key
+}
+
+// New returns the page of a user.
+func New(user *web.Reader) (s *Server, err error) {
+	s = &Server{user: user, secret: rand.Text(), key: rand.Text()}
+	s.page, err = web.New(web.Config{Fabric: user.Fabric, Readers: s, KeyLogin: true})
+	return s, err
+}
+
+// URL returns the address that admits the first browser that opens it.
+func (s *Server) URL(at net.Addr) string { return "http://" + at.String() + "/#login=" + s.secret }
+
+// Serve serves the page until ctx ends.
+func (s *Server) Serve(ctx context.Context, l net.Listener) error {
+	ctx, cancel := context.WithCancel(ctx)
+	server := &http.Server{Handler: s, ReadHeaderTimeout: 10 * time.Second}
+	failed := make(chan error, 1)
+	go func() {
+		defer cancel()
+		failed <- server.Serve(l)
+	}()
+	_ = s.page.Run(ctx) // it returns no error
+	_ = server.Close()
+	if err := <-failed; err != http.ErrServerClosed {
+		return err
+	}
+	return nil
+}
+
+// ServeHTTP implements http.Handler.
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	switch host := (&url.URL{Host: r.Host}).Hostname(); {
+	case host != "127.0.0.1" && host != "localhost": // a web site can point its own name at this machine
+		http.Error(w, "open the address that fanoutctl ui printed", http.StatusMisdirectedRequest)
+	case foreign(r) && r.URL.Path != "/": // the empty page has no data, and a link may lead to it
+		http.Error(w, "this request comes from another web site", http.StatusForbidden)
+	case r.Method != http.MethodPost || r.URL.Path != "/login":
+		s.page.ServeHTTP(w, r)
+	case equal(r.Header.Get(keyHeader), s.secret) && s.used.CompareAndSwap(false, true):
+		w.Header().Set("Cache-Control", "no-store")
+		_, _ = io.WriteString(w, s.key)
+	default:
+		http.Error(w, "this address was used already; run fanoutctl ui again", http.StatusForbidden)
+	}
+}
+
+// Reader implements web.Readers.
+func (s *Server) Reader(r *http.Request) *web.Reader {
+	key := r.Header.Get(keyHeader)
+	if r.URL.Path == "/api/v1/watch" { // an EventSource can't set headers
+		key = r.URL.Query().Get("key")
+	}
+	if !equal(key, s.key) {
+		return nil
+	}
+	return s.user
+}
+
+// foreign reports whether a page of another origin sent a request. Another port of this machine is another origin.
+func foreign(r *http.Request) bool {
+	if site := r.Header.Get("Sec-Fetch-Site"); site != "" {
+		return site != "same-origin" && site != "none"
+	}
+	origin := r.Header.Get("Origin")
+	return origin != "" && origin != "http://"+r.Host
+}
+
+func equal(a, b string) bool { return subtle.ConstantTimeCompare([]byte(a), []byte(b)) == 1 }
