@@ -25,7 +25,7 @@ export function needs(live, groups, sites) {
       state: r.phase, about: r.refs.map((x) => refLink(x.ref)), since: r.since || r.started, why: r.reason ? said(r.reason) : t("rollout.title", r.id), to: "/rollout/" + r.id, button: steer(verbOf[r.phase], r), command: `fanoutctl rollout ${verbOf[r.phase]} ${r.id}`,
     })),
     conflicts.length > 0 ? { state: "conflict", about: conflicts.map((c) => refLink(c.ref)), since: first(conflicts.map((c) => c.notedAt)), why: t("needs.conflicts", count(conflicts.length)), to: "/conflicts" } : null,
-    deletions.length > 0 ? { state: "held", about: deletions.map((d) => refLink(d.ref)), since: first(deletions.map((d) => d.notedAt)), why: t("needs.deletions", count(deletions.length)), to: "/conflicts" } : null,
+    deletions.length > 0 ? { state: "waiting", about: deletions.map((d) => refLink(d.ref)), since: first(deletions.map((d) => d.notedAt)), why: t("needs.deletions", count(deletions.length)), to: "/conflicts" } : null,
     ...failing(groups, sites, conflicts, deletions), ...settings(sites, live.now(), live.get("tree")?.get("!access")),
   ].filter(Boolean);
   return rows.length === 0 ? null : h("section", { class: "needs" }, h("h2", {}, t("tree.worst")), h("ul", {}, rows.map(row)), rows.some((r) => r.to) ? hint() : null);
