@@ -55,20 +55,20 @@ func (a *admin) take() (made []proto.Message) {
 }
 
 // TestChanges: a form becomes the request of the command, unless a value is wrong or another web site has sent it. A page
-// that shows links gets them again at once.
+// that shows links gets them again soon.
 func TestChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFabric()
 		f.links = someLinks()
 		who := &admin{fabric: f}
-		s, err := web.New(web.Config{Fabric: f, Readers: who, Retry: time.Nanosecond})
+		s, err := web.New(web.Config{Fabric: f, Readers: who})
 		if err != nil {
 			t.Fatal(err)
 		}
 		go func() { _ = s.Run(t.Context()) }()
 		synctest.Wait()
 		go s.ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), "GET", "/api/v1/watch?feed=links", nil))
-		until := timestamppb.New(time.Now().Add(2 * time.Hour))
+		until := &timestamppb.Timestamp{}
 		for _, c := range []struct {
 			path, site string
 			code       int
@@ -90,6 +90,7 @@ func TestChanges(t *testing.T) {
 		} {
 			synctest.Wait()
 			asked := f.linkCalls
+			until.Seconds = time.Now().Add(2 * time.Hour).Unix()
 			w, r := httptest.NewRecorder(), httptest.NewRequest("POST", "/api/v1/"+c.path, nil)
 			r.Header.Set("Sec-Fetch-Site", c.site)
 			s.ServeHTTP(w, r)
@@ -97,10 +98,10 @@ func TestChanges(t *testing.T) {
 			if c.want != nil {
 				want = append(want, c.want)
 			}
-			if diff := cmp.Diff(want, who.take(), protocmp.Transform(), protocmp.IgnoreFields(until, "nanos")); diff != "" || w.Code != c.code {
+			if diff := cmp.Diff(want, who.take(), protocmp.Transform()); diff != "" || w.Code != c.code {
 				t.Errorf("%s: %d %s\n%s", c.path, w.Code, w.Body, diff)
 			}
-			time.Sleep(time.Nanosecond)
+			time.Sleep(6 * time.Second)
 			synctest.Wait()
 			if f.linkCalls != asked+len(want) {
 				t.Errorf("%s: the links were asked for %d times", c.path, f.linkCalls-asked)

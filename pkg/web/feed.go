@@ -224,7 +224,7 @@ func (h *hub) watching() int {
 	return h.count
 }
 
-// refresh makes the feeds that ask rarely ask again now.
+// refresh makes the feeds that ask rarely ask again soon.
 func (h *hub) refresh() {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -7,12 +7,16 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // linksEvery is the time between two questions for links. Each one crosses the links that it is about.
 const linksEvery = 30 * time.Second
+
+// linksShared is how long an agent repeats an answer about links. A change shows only after that.
+const linksShared = 5 * time.Second
 
 // linker is a Fabric that also describes links.
 type linker interface {
@@ -48,6 +52,7 @@ func linkSource(fabric Fabric, group string) source {
 		select {
 		case <-ctx.Done():
 		case <-f.stale:
+			return wait.For(ctx, linksShared)
 		case <-time.After(linksEvery):
 		}
 		return ctx.Err()
