@@ -19,8 +19,8 @@ package: ## write static programs, .deb, .rpm and a container image for ARCHS="a
 	GO="$(GO)" $(GO) run ./internal/tools/pack "$(VERSION)" dist $(ARCHS)
 
 .PHONY: demo
-demo: build ## run a whole fabric of nine sites on this machine until Ctrl-C
-	./bin/fanoutctl demo
+demo: build ## show what fanout does, with nine sites on this machine until Ctrl-C
+	@./bin/fanoutctl demo --story
 
 # Without -count, go logs and then examines each file that a test opens, to cache its result. The agents open millions.
 .PHONY: test

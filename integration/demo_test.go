@@ -3,79 +3,101 @@ package integration
 import (
 	"bufio"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/cheggaaa/pb/v3"
 	"github.com/google/go-containerregistry/pkg/crane"
+
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 type demoSite struct{ Name, Group, Registry, Fabric, HTTP string }
 
-// runDemo starts the demo and returns when it reports that all sites are synced.
-func runDemo(t *testing.T, dir string) (sites []demoSite, stop func()) {
+// runningDemo is a demo that has reported that it is ready.
+type runningDemo struct {
+	sites []demoSite
+	said  string
+	env   []string
+	stop  func() // with Ctrl-C
+}
+
+// demoLimit is how long the whole story may take on an overloaded machine.
+const demoLimit = 5 * waitLimit
+
+// runDemo starts the demo with home as its home and its temporary directory. Its data must be in a directory of home.
+func runDemo(t *testing.T, home string, args ...string) runningDemo {
 	t.Helper()
-	cmd := exec.Command(filepath.Join(binaries, "fanoutctl"), "demo", "--dir", dir)
+	cmd := exec.Command(filepath.Join(binaries, "fanoutctl"), append([]string{"demo"}, args...)...)
+	cmd.Env = append(os.Environ(), "HOME="+home, "XDG_CONFIG_HOME="+filepath.Join(home, ".config"), "TMPDIR="+home)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
+	cmd.Stderr = cmd.Stdout
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	var said strings.Builder
-	ready := make(chan bool, 1)
-	go func() {
-		lines := bufio.NewScanner(out)
-		for lines.Scan() {
-			said.WriteString(lines.Text() + "\n")
-			if strings.Contains(lines.Text(), "Ctrl-C to stop the demo") {
-				ready <- true
-				_, _ = io.Copy(io.Discard, out)
-				return
-			}
+	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+	defer time.AfterFunc(demoLimit, func() { _ = cmd.Process.Kill() }).Stop()
+	d := runningDemo{env: cmd.Env}
+	for lines := bufio.NewScanner(out); !strings.Contains(d.said, "Ctrl-C to stop the demo"); d.said += lines.Text() + "\n" {
+		if !lines.Scan() {
+			t.Fatalf("the demo ended, or was not ready within %s:\n%s", demoLimit, d.said)
 		}
-		ready <- false
-	}()
-	timeout := time.NewTimer(waitLimit)
-	defer timeout.Stop()
-	select {
-	case ok := <-ready:
-		if !ok {
-			t.Fatalf("the demo ended early:\n%s", said.String())
-		}
-	case <-timeout.C:
-		_ = cmd.Process.Kill()
-		t.Fatalf("the demo is not ready within %s", waitLimit)
 	}
-	data, err := os.ReadFile(filepath.Join(dir, "fabric.json"))
-	if err != nil {
-		t.Fatal(err)
+	files, _ := filepath.Glob(filepath.Join(home, "*", "fabric.json"))
+	if len(files) != 1 {
+		t.Fatalf("fabric.json: %v", files)
 	}
 	var f struct{ Sites []demoSite }
-	if err := json.Unmarshal(data, &f); err != nil || len(f.Sites) != 9 {
+	if data, err := os.ReadFile(files[0]); err != nil || json.Unmarshal(data, &f) != nil || len(f.Sites) != 9 {
 		t.Fatalf("fabric.json: %v: %s", err, data)
 	}
-	for _, s := range []string{"9 synced", "crane copy", "docker push", cmd.Path + " --server 127.0.", "http://" + f.Sites[0].HTTP + "/ in a browser"} {
-		if !strings.Contains(said.String(), s) {
-			t.Errorf("the demo does not say %q:\n%s", s, said.String())
-		}
-	}
-	return f.Sites, func() {
+	d.says(t, "9 synced", "Every registry has demo/hello:1.0", "crane copy", "docker push", "fanoutctl --server 127.0.",
+		"http://"+f.Sites[0].HTTP+"/ in a browser")
+	d.sites, d.stop = f.Sites, func() {
 		t.Helper()
 		_ = cmd.Process.Signal(os.Interrupt)
-		_ = cmd.Wait()
+		rest, _ := io.ReadAll(out)
+		if err := cmd.Wait(); err != nil {
+			t.Errorf("Ctrl-C: %v: %s", err, rest)
+		}
 		for _, s := range f.Sites {
 			s.silent(t)
 		}
 	}
+	return d
+}
+
+// says checks that the output has some texts, wherever its lines are broken.
+func (d runningDemo) says(t *testing.T, texts ...string) {
+	t.Helper()
+	said := strings.Join(strings.Fields(strings.ReplaceAll(d.said, "\\\n", "")), " ")
+	for _, text := range texts {
+		if !strings.Contains(said, text) {
+			t.Errorf("the demo does not say %q:\n%s", text, d.said)
+		}
+	}
+}
+
+// shell returns a command as the user of the demo would type it in another terminal.
+func (d runningDemo) shell(t *testing.T, line string) *exec.Cmd {
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", "exec "+line)
+	cmd.Env = d.env
+	return cmd
 }
 
 // silent checks that a site no longer answers at any address.
@@ -103,64 +125,109 @@ func pushPlainly(t *testing.T, s *site, ref string) string {
 	return d.String()
 }
 
-// TestDemoLeavesNothingBehind: without --dir, Ctrl-C removes the demo's data and ends its processes.
+// TestDemoLeavesNothingBehind: without --dir, Ctrl-C removes the demo's data and its context. A script gets no story.
 func TestDemoLeavesNothingBehind(t *testing.T) {
-	temp := t.TempDir()
-	cmd := exec.Command(filepath.Join(binaries, "fanoutctl"), "demo")
-	cmd.Env = append(os.Environ(), "TMPDIR="+temp)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	home := t.TempDir()
+	d := runDemo(t, home)
+	if strings.Contains(d.said, "$ fanoutctl") {
+		t.Errorf("a script had to wait for the story:\n%s", d.said)
+	}
+	d.stop()
+	for _, pattern := range []string{"fanout*", ".config/fanout/*"} {
+		if left, _ := filepath.Glob(filepath.Join(home, pattern)); len(left) > 0 {
+			t.Errorf("left behind: %v", left)
+		}
+	}
+}
+
+// TestDemoTellsItsStory_Long runs the whole story, and then the commands that the demo suggests.
+func TestDemoTellsItsStory_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
+	home := t.TempDir()
+	d := runDemo(t, home, "--story")
+	defer d.stop()
+	t.Log(d.said)
+	d.says(t, "9 of 9 registries serve 1.0.", "$ fanoutctl --context demo why demo/hello:1.2 shenzhen", "unreachable",
+		"8 of 9 registries serve 1.2. Shenzhen's registry still serves 1.1.", "9 of 9 registries serve 1.2.",
+		`9 of 9 registries serve 1.2 as "stable".`, `9 of 9 registries serve 1.1 as "stable".`)
+	for line := range strings.Lines(d.said) {
+		line = strings.TrimSuffix(line, "\n")
+		if pb.CellCount(line) > 80 && !strings.Contains(line, home) && !strings.Contains(line, binaries) || strings.Contains(line, "\x1b") {
+			t.Errorf("this line does not suit a file of 80 columns: %q", line)
+		}
+	}
+
+	// An overloaded machine may make no delta in time. The story must then say so.
+	program := filepath.Join(binaries, "fanoutctl")
+	var where view.Where
+	eventually(t, "all sites answer", func() error {
+		out, err := d.shell(t, program+" --context demo where demo/hello:1.1 -o json").Output()
+		if err = errors.Join(err, json.Unmarshal(out, &where)); err == nil &&
+			slices.ContainsFunc(where.Sites, func(s view.Site) bool { return !s.Confirmed }) {
+			return fmt.Errorf("%s", out)
+		}
+		return err
+	})
+	if !slices.ContainsFunc(where.Sites, func(s view.Site) bool { return s.BytesSaved > 0 }) {
+		d.says(t, "No site reports a delta")
+	} else {
+		d.says(t, "links, a delta of ")
+	}
+
+	last := d.sites[8]
+	digest := pushPlainly(t, &site{reg: d.sites[0].Registry}, "my/app:1.0")
+	shows(t, &site{t: t, name: last.Name, reg: last.Registry, fabric: last.Fabric, http: last.HTTP}, "my/app:1.0", digest)
+	commands := regexp.MustCompile(`(?m)^  /\S*/fanoutctl (.*\\\n)*.*`).FindAllString(d.said, -1)
+	if len(commands) != 4 {
+		t.Errorf("the demo suggests %q", commands)
+	}
+	for _, line := range commands {
+		eventually(t, line, func() error {
+			if strings.HasSuffix(line, " ui") {
+				return printsAddress(d.shell(t, line+" --no-browser"))
+			}
+			if out, err := d.shell(t, line).CombinedOutput(); err != nil {
+				return fmt.Errorf("%w: %s", err, out)
+			}
+			return nil
+		})
+	}
+}
+
+// printsAddress runs a server until it has printed its address.
+func printsAddress(cmd *exec.Cmd) error {
 	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
+	if err = errors.Join(err, cmd.Start()); err != nil {
+		return err
 	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
+	defer func() { _ = cmd.Process.Kill(); _ = cmd.Wait() }()
+	if line, _ := bufio.NewReader(out).ReadString('\n'); !strings.HasPrefix(line, "http://127.0.0.1:") {
+		return fmt.Errorf("it printed %q", line)
 	}
-	kill := time.AfterFunc(2*waitLimit, func() { _ = cmd.Process.Kill() })
-	defer kill.Stop()
-	ready := false
-	var said strings.Builder
-	for lines := bufio.NewScanner(out); !ready && lines.Scan(); {
-		said.WriteString(lines.Text() + "\n")
-		ready = strings.Contains(lines.Text(), "Ctrl-C to stop the demo")
-	}
-	files, err := filepath.Glob(filepath.Join(temp, "*", "fabric.json"))
-	if err != nil || !ready || len(files) != 1 {
-		t.Fatalf("ready: %v; %v, %v; it said:\n%s", ready, files, err, said.String())
-	}
-	var f struct{ Sites []demoSite }
-	if data, err := os.ReadFile(files[0]); err != nil || json.Unmarshal(data, &f) != nil || len(f.Sites) != 9 {
-		t.Fatalf("fabric.json: %v: %s", err, data)
-	}
-	_ = cmd.Process.Signal(os.Interrupt)
-	_, _ = io.Copy(io.Discard, out)
-	if err := cmd.Wait(); err != nil {
-		t.Errorf("Ctrl-C: %v", err)
-	}
-	if left, err := os.ReadDir(temp); err != nil || len(left) > 0 {
-		t.Errorf("left behind: %v, %v", left, err)
-	}
-	for _, s := range f.Sites {
-		s.silent(t)
-	}
+	return nil
 }
 
 func TestDemoKeepsItsState_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
 	}
-	dir := t.TempDir()
-	sites, stop := runDemo(t, dir)
+	home := t.TempDir()
+	dir := filepath.Join(home, "data")
+	first := runDemo(t, home, "--dir", dir)
+	sites := first.sites
 	hq := &site{t: t, name: sites[0].Name, reg: sites[0].Registry, fabric: sites[0].Fabric, http: sites[0].HTTP}
 	last := &site{t: t, name: sites[8].Name, reg: sites[8].Registry, fabric: sites[8].Fabric, http: sites[8].HTTP}
 	digest, other := pushPlainly(t, hq, "my/app:1.0"), pushPlainly(t, hq, "demo/hello:1.0")
 	shows(t, last, "my/app:1.0", digest)
 	shows(t, last, "demo/hello:1.0", other)
-	stop()
-	again, stop := runDemo(t, dir)
-	defer stop()
-	if again[0].Registry != sites[0].Registry {
-		t.Errorf("the addresses moved: %v, then %v", sites[0], again[0])
+	first.stop()
+	again := runDemo(t, home, "--dir", dir, "--story")
+	defer again.stop()
+	again.says(t, "the story is skipped")
+	if again.sites[0].Registry != sites[0].Registry {
+		t.Errorf("the addresses moved: %v, then %v", sites[0], again.sites[0])
 	}
 	shows(t, last, "my/app:1.0", digest)
 	shows(t, last, "demo/hello:1.0", other) // the demo has not overwritten it at its second start

@@ -2,113 +2,71 @@ package main
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"os"
+	"io"
+	"os/signal"
+	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/demo"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
-	"github.com/fanout-io/fanout/internal/names/states"
-	"github.com/fanout-io/fanout/pkg/view"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 )
 
 func (a *app) demoCommand() *cobra.Command {
-	var dir string
+	opts := demo.Options{Version: clientVersion(), Out: a.stdout, Screen: a.out, Bound: a.bounded, Run: a.runInDemo}
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Run a demo fabric on this machine",
-		Long: `Run nine sites in one process, each with its own registry on a loopback address: three at
-headquarters, two provinces and four cities. The demo publishes a sample image and shows the tree
-until every site has it.
+		Long: `Run nine sites in one process, each with its own registry on a loopback address:
+three at headquarters, two provinces and four cities.
 
-Ctrl-C stops the demo and deletes its data. With --dir, the data is kept in that directory and
-used again by the next run. DIR/fabric.json lists the name, group and addresses of each site.`,
+On a terminal, the demo first tells a story of about two minutes: a push, an
+update as a delta, a broken link, and a release in waves. If the output is not
+a terminal, it only delivers a sample image, unless you set --story.
+
+The sites then keep running, and --context demo reaches them. If you have a
+context of that name, the demo uses another. Your current context stays.
+
+Ctrl-C stops the demo, and deletes its context and its data. With --dir, the
+data is kept in that directory and used again by the next run, which skips the
+story. DIR/fabric.json lists the name, group and addresses of each site.`,
 		Example: `  fanoutctl demo
-  fanoutctl demo --dir ~/fanout-demo`,
+  fanoutctl demo --story=false --dir ~/fanout-demo`,
 		Args: args(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return demo.Run(cmd.Context(), demo.Options{Dir: dir, Version: clientVersion(),
-				Command: os.Args[0], Out: a.stdout, Show: a.showUntilSynced})
+			if !cmd.Flags().Changed("story") {
+				opts.Story = a.out.Terminal
+			}
+			// The demo also cleans up if its pipe or its terminal is closed.
+			signal.Ignore(syscall.SIGPIPE)
+			ctx, stop := cmd.Context(), func() {}
+			if !signal.Ignored(syscall.SIGHUP) {
+				ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+			}
+			defer stop()
+			opts.Contexts = userconf.Path(a.env)
+			return demo.Run(ctx, opts)
 		},
 	}
-	cmd.Flags().StringVar(&dir, "dir", "", "keep the data of the demo in this directory")
+	cmd.Flags().StringVar(&opts.Dir, "dir", "", "keep the data of the demo in this directory")
+	cmd.Flags().BoolVar(&opts.Story, "story", false, "tell the whole story (default on a terminal)")
 	return cmd
 }
 
-// errAllSynced ends a watch when all sites are up to date.
-var errAllSynced = errors.New("all sites are synced")
-
-// showUntilSynced publishes a ref, and shows the tree until every site has the ref and is synced.
-func (a *app) showUntilSynced(ctx context.Context, server, ref string, sites int) error {
-	a.flags.server = server
-	frame, last := screen.NewFrame(a.stdout, a.out), ""
-	draw := func(r *adminv1.TreeResponse) error {
-		doc := view.TreeOf(r)
-		if a.out.Terminal {
-			return frame.Draw(a.textOf(doc, a.out))
+// runInDemo runs another command of this program. It ignores the variables that are for the user's own fabric.
+func (a *app) runInDemo(ctx context.Context, out io.Writer, caps screen.Caps, args []string) error {
+	sub := &app{stdout: out, stderr: io.Discard, out: caps, env: func(name string) string {
+		if strings.HasPrefix(name, "FANOUT_") {
+			return ""
 		}
-		line := doc.Summary()
-		if line == last {
-			return nil
-		}
-		last = line
-		_, err := fmt.Fprintln(a.stdout, line)
-		return err
+		return a.env(name)
+	}}
+	if caps.Terminal { // for progress bars
+		sub.stderr, sub.err = out, caps
 	}
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
-		// The first watch ends when the ref is published, the second one when all sites are synced.
-		publishing, published := context.WithCancelCause(ctx)
-		defer published(nil)
-		go func() {
-			err := client.Each(ctx, 0, c.Publish, &adminv1.PublishRequest{Ref: ref, Wait: true}, func(*adminv1.PublishResponse) error { return nil })
-			if err == nil {
-				err = errAllSynced
-			}
-			published(err)
-		}()
-		watch := func(ctx context.Context, enough func(*adminv1.TreeResponse) bool) error {
-			return client.Each(ctx, 0, c.Tree, &adminv1.TreeRequest{Watch: true}, func(r *adminv1.TreeResponse) error {
-				if err := draw(r); err != nil {
-					return err
-				}
-				if enough(r) {
-					return errAllSynced
-				}
-				return nil
-			})
-		}
-		err := watch(publishing, func(*adminv1.TreeResponse) bool { return false })
-		if cause := context.Cause(publishing); cause != nil {
-			err = cause
-		}
-		if !errors.Is(err, errAllSynced) {
-			return err
-		}
-		var final *adminv1.TreeResponse
-		err = watch(ctx, func(r *adminv1.TreeResponse) bool { final = r; return synced(r) == sites })
-		if !errors.Is(err, errAllSynced) {
-			return err
-		}
-		if !a.out.Terminal {
-			_, err = fmt.Fprint(a.stdout, view.TreeOf(final).Text(view.Style{}))
-			return err
-		}
-		return nil
-	})
-}
-
-func synced(r *adminv1.TreeResponse) int {
-	n := 0
-	for _, g := range r.GetGroups() {
-		for _, m := range g.GetMembers() {
-			if states.OfSite(m) == states.Synced {
-				n++
-			}
-		}
-	}
-	return n
+	root := sub.root()
+	root.SetArgs(args)
+	return root.ExecuteContext(ctx)
 }

@@ -33,17 +33,20 @@ type Fabric struct {
 	Sites         []Site `json:"sites"`
 }
 
-var plan = []struct{ name, group string }{
-	{"hq-a", "hq"},
-	{"hq-b", "hq"},
-	{"hq-c", "hq"},
-	{"gd-a", "hq/guangdong"},
-	{"hn-a", "hq/hunan"},
-	{"sz-a", "hq/guangdong/shenzhen"},
-	{"fs-a", "hq/guangdong/foshan"},
-	{"cs-a", "hq/hunan/changsha"},
-	{"zz-a", "hq/hunan/zhuzhou"},
+var plan = []struct{ name, group, displayName string }{
+	{"hq-a", "hq", "总部"},
+	{"hq-b", "hq", ""},
+	{"hq-c", "hq", ""},
+	{"gd-a", "hq/guangdong", "广东"},
+	{"hn-a", "hq/hunan", "湖南"},
+	{"sz-a", "hq/guangdong/shenzhen", "深圳"},
+	{"fs-a", "hq/guangdong/foshan", "佛山"},
+	{"cs-a", "hq/hunan/changsha", "长沙"},
+	{"zz-a", "hq/hunan/zhuzhou", "株洲"},
 }
+
+// These are positions in plan.
+const headquarters, guangdong, shenzhen = 0, 3, 5
 
 // open reads the fabric in a directory, or creates a new one. The addresses never change, because they are in
 // the agents' raft logs.

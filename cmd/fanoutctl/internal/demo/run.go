@@ -10,13 +10,15 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
@@ -27,16 +29,18 @@ type Options struct {
 	Dir string
 	// Version of the agents.
 	Version string
-	// Command is the name of this program, for the printed commands.
-	Command string
-	// Out is where messages are printed.
-	Out io.Writer
-	// Show publishes a ref, and shows the tree until every site has it.
-	Show func(ctx context.Context, server, ref string, sites int) error
+	// Story selects the whole story. Without it, the demo only delivers the sample image.
+	Story bool
+	// Contexts is the file with the user's contexts.
+	Contexts string
+	// Out is where messages are printed, and Screen describes it.
+	Out    io.Writer
+	Screen screen.Caps
+	// Bound limits the time until the demo is ready for the user.
+	Bound func(context.Context) (context.Context, context.CancelFunc)
+	// Run runs a command of fanoutctl.
+	Run func(ctx context.Context, out io.Writer, caps screen.Caps, args []string) error
 }
-
-// errDone means that the user stopped the demo.
-var errDone = errors.New("done")
 
 // Run starts the fabric, publishes the sample and runs until ctx ends. It leaves nothing behind except for
 // Options.Dir.
@@ -64,17 +68,30 @@ func Run(ctx context.Context, opts Options) (err error) {
 	defer log.Close()
 	logger := slog.New(slog.NewTextHandler(log, nil))
 
+	server := fabric.Sites[headquarters].Fabric
+	st := &stage{Options: opts, Fabric: fabric, target: "--server " + server, link: &link{parent: fabric.Sites[guangdong].Fabric}}
+	st.Dir = dir
+	st.link.restore()
+	if name, remove, failure := addContext(opts.Contexts, server); failure == nil { // a home may be missing or read-only
+		st.target = "--context " + name
+		defer func() { err = errors.Join(err, remove()) }()
+	}
+
 	g, gctx := errgroup.WithContext(ctx)
-	for _, s := range fabric.Sites {
+	for i, s := range fabric.Sites {
+		machine := env.Real()
+		if i == shenzhen {
+			machine.Dial = st.link.dial
+		}
 		g.Go(func() error {
-			if err := s.run(gctx, fabric, opts.Version, logger); err != nil {
+			if err := s.run(gctx, fabric, agent.Options{Version: opts.Version, Logger: logger, Env: machine}); err != nil {
 				return fmt.Errorf("site %s: %w", s.Name, err)
 			}
 			return nil
 		})
 	}
-	g.Go(func() error { return fabric.tour(gctx, dir, opts) })
-	if err := g.Wait(); err != nil && !errors.Is(err, errDone) && ctx.Err() == nil {
+	g.Go(func() error { return st.tour(gctx) })
+	if err := g.Wait(); err != nil && !errors.Is(err, syscall.EPIPE) && ctx.Err() == nil {
 		failed = true
 		return fmt.Errorf("%w; see the log in %s", err, log.Name())
 	}
@@ -82,64 +99,18 @@ func Run(ctx context.Context, opts Options) (err error) {
 }
 
 // run runs one agent until ctx ends.
-func (s Site) run(ctx context.Context, f *Fabric, version string, logger *slog.Logger) error {
+func (s Site) run(ctx context.Context, f *Fabric, opts agent.Options) error {
 	cfg, err := s.config(f)
 	if err != nil {
 		return err
 	}
 	// Nine agents share this machine, so they get more time to respond to each other.
-	a, err := agent.New(cfg, agent.Options{Version: version, Logger: logger, Timeouts: tree.Timeouts{Grace: 5 * time.Second}})
+	opts.Timeouts = tree.Timeouts{Grace: 5 * time.Second}
+	a, err := agent.New(cfg, opts)
 	if err != nil {
 		return err
 	}
 	return a.Run(ctx)
-}
-
-// tour is the part that the user sees.
-func (f *Fabric) tour(ctx context.Context, dir string, opts Options) error {
-	first := f.Sites[0]
-	fmt.Fprintf(opts.Out, "Starting %d sites with data in %s …\n", len(f.Sites), dir)
-	if err := f.waitReady(ctx); err != nil {
-		return err
-	}
-	if err := f.sample(ctx, opts.Out); err != nil {
-		return fmt.Errorf("pushing the sample image: %w", err)
-	}
-	if err := opts.Show(ctx, first.Fabric, SampleRef, len(f.Sites)); err != nil {
-		return err
-	}
-	fmt.Fprintf(opts.Out, "\nEvery registry has %s:\n", SampleRef)
-	for _, s := range f.Sites {
-		fmt.Fprintf(opts.Out, "  %-6s %-24s http://%s\n", s.Name, s.Group, s.Registry)
-	}
-	fmt.Fprintf(opts.Out, `
-Push your own image to any registry at headquarters, and fanout delivers it to all sites:
-  crane copy IMAGE %[1]s/my/app:1.0
-  docker tag IMAGE %[1]s/my/app:1.0 && docker push %[1]s/my/app:1.0
-To see where it is:
-  %[3]s --server %[2]s where my/app:1.0
-  %[3]s --server %[2]s tree --watch
-  http://%[4]s/ in a browser
-
-Press Ctrl-C to stop the demo.
-`, first.Registry, first.Fabric, opts.Command, first.HTTP)
-	<-ctx.Done()
-	return errDone
-}
-
-// sample pushes the sample image to the first registry, unless an earlier run has done so.
-func (f *Fabric) sample(ctx context.Context, out io.Writer) error {
-	first := f.Sites[0]
-	client, err := registry.New(registry.Config{URL: "http://" + first.Registry})
-	if err != nil {
-		return err
-	}
-	defer client.CloseIdle()
-	if _, err := client.Resolve(ctx, sampleRepository, sampleTag); !errors.Is(err, registry.ErrNotFound) {
-		return err
-	}
-	fmt.Fprintf(out, "Pushing %s to %s …\n", SampleRef, first.Registry)
-	return pushSample(ctx, client)
 }
 
 // waitReady waits until all agents are ready.
@@ -187,6 +158,7 @@ func (s Site) config(f *Fabric) (*config.Config, error) {
 	text := fmt.Sprintf(`site: %s
 group: %s
 dataDir: %q
+delta: always
 raft:
   listen: %s
   members:

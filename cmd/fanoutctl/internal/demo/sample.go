@@ -6,9 +6,11 @@ import (
 	"compress/gzip"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"time"
 
 	specs "github.com/opencontainers/image-spec/specs-go"
 	v1 "github.com/opencontainers/image-spec/specs-go/v1"
@@ -18,15 +20,11 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// SampleRef is the image that the demo builds and publishes.
-const SampleRef = "demo/hello:1.0"
+const repository = "demo/hello"
 
-const (
-	sampleRepository = "demo/hello"
-	sampleTag        = "1.0"
-	sampleLayers     = 3
-	layerBytes       = 4 << 20
-)
+// tag and ref name a version of the sample image. The first version is 0.
+func tag(version int) string { return fmt.Sprintf("1.%d", version) }
+func ref(version int) string { return repository + ":" + tag(version) }
 
 // content is a blob in memory for the registry client.
 type content []byte
@@ -37,57 +35,67 @@ func (c content) Wait(_ context.Context, off int64) (int64, error) { return int6
 
 func (c content) ReadAt(p []byte, off int64) (int, error) { return bytes.NewReader(c).ReadAt(p, off) }
 
-// pushSample builds and pushes an image. Its digest is always the same.
-func pushSample(ctx context.Context, client *registry.Client) error {
-	config := v1.Image{Platform: v1.Platform{OS: "linux", Architecture: "amd64"}}
-	config.RootFS.Type = "layers"
-	manifest := v1.Manifest{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: v1.MediaTypeImageManifest}
-	for i := range sampleLayers {
-		layer, diffID, err := sampleLayer(i)
-		if err != nil {
-			return err
-		}
-		config.RootFS.DiffIDs = append(config.RootFS.DiffIDs, diffID)
-		d := v1.Descriptor{MediaType: v1.MediaTypeImageLayerGzip, Digest: digest.FromBytes(layer), Size: int64(len(layer))}
-		manifest.Layers = append(manifest.Layers, d)
-		if _, err := client.PushBlob(ctx, sampleRepository, d.Digest.String(), content(layer)); err != nil {
-			return fmt.Errorf("pushing a layer: %w", err)
-		}
-	}
-	raw, err := json.Marshal(config)
+// pushSample builds and pushes a version of the image, and returns the size of its blobs.
+func pushSample(ctx context.Context, client *registry.Client, version int) (size int64, err error) {
+	layer, diffID, err := sampleLayer(version)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	manifest.Config = v1.Descriptor{MediaType: v1.MediaTypeImageConfig, Digest: digest.FromBytes(raw), Size: int64(len(raw))}
-	if _, err := client.PushBlob(ctx, sampleRepository, manifest.Config.Digest.String(), content(raw)); err != nil {
-		return fmt.Errorf("pushing the config: %w", err)
+	config, err := json.Marshal(v1.Image{Platform: v1.Platform{OS: "linux", Architecture: "amd64"},
+		RootFS: v1.RootFS{Type: "layers", DiffIDs: []digest.Digest{diffID}}})
+	if err != nil {
+		return 0, err
 	}
-	if raw, err = json.Marshal(manifest); err != nil {
-		return err
+	push := func(mediaType string, blob []byte) v1.Descriptor {
+		d := v1.Descriptor{MediaType: mediaType, Digest: digest.FromBytes(blob), Size: int64(len(blob))}
+		if size += d.Size; err == nil {
+			_, err = client.PushBlob(ctx, repository, d.Digest.String(), content(blob))
+		}
+		return d
+	}
+	manifest := v1.Manifest{Versioned: specs.Versioned{SchemaVersion: 2}, MediaType: v1.MediaTypeImageManifest,
+		Config: push(v1.MediaTypeImageConfig, config), Layers: []v1.Descriptor{push(v1.MediaTypeImageLayerGzip, layer)}}
+	if err != nil {
+		return 0, err
+	}
+	raw, err := json.Marshal(manifest)
+	if err != nil {
+		return 0, err
 	}
 	m := registry.Manifest{MediaType: manifest.MediaType, Digest: digest.FromBytes(raw).String(), Content: raw}
-	return client.PutManifest(ctx, sampleRepository, sampleTag, m)
+	return size, client.PutManifest(ctx, repository, tag(version), m)
 }
 
-// sampleLayer returns a tar file with one incompressible file.
-func sampleLayer(n int) (layer []byte, diffID digest.Digest, err error) {
-	var tarball, zipped bytes.Buffer
-	tw := tar.NewWriter(&tarball)
-	if err := tw.WriteHeader(&tar.Header{Name: fmt.Sprintf("hello/part-%d", n), Mode: 0o644, Size: layerBytes}); err != nil {
-		return nil, "", err
+// sampleLayer returns the layer of a web shop, compressed as Docker does. Each version changes some prices, replaces one
+// picture, and gives all files a new time. The layer is small, so that a busy machine makes its deltas in time.
+func sampleLayer(version int) (layer []byte, diffID digest.Digest, err error) {
+	var zipped bytes.Buffer
+	zw, sum := gzip.NewWriter(&zipped), digest.Canonical.Digester()
+	tw := tar.NewWriter(io.MultiWriter(zw, sum.Hash()))
+	add := func(name string, data []byte) {
+		built := time.Date(2026, 1, 1+version, 0, 0, 0, 0, time.UTC)
+		_ = tw.WriteHeader(&tar.Header{Name: name, Mode: 0o644, Size: int64(len(data)), ModTime: built}) // Write fails, too
+		_, failed := tw.Write(data)
+		err = errors.Join(err, failed)
 	}
-	if _, err := io.CopyN(tw, rand.NewChaCha8([32]byte{byte(n + 1)}), layerBytes); err != nil {
-		return nil, "", err
+	for product := range 120 {
+		var prices []byte
+		numbers := rand.New(rand.NewPCG(uint64(product), 0))
+		for shop := range 200 {
+			price := numbers.IntN(10000)
+			if numbers.IntN(100) < version {
+				price -= price / 10
+			}
+			prices = fmt.Appendf(prices, `{"product": %d, "shop": %d, "price": %d}`+"\n", product, shop, price)
+		}
+		picture, seed := make([]byte, 24<<10), [32]byte{byte(product)}
+		if product < version {
+			seed[1]++
+		}
+		_, _ = rand.NewChaCha8(seed).Read(picture) // it never fails
+		add(fmt.Sprintf("shop/%03d/prices.json", product), prices)
+		add(fmt.Sprintf("shop/%03d/picture.jpg", product), picture)
 	}
-	if err := tw.Close(); err != nil {
-		return nil, "", err
-	}
-	zw, err := gzip.NewWriterLevel(&zipped, gzip.NoCompression)
-	if err != nil {
-		return nil, "", err
-	}
-	if _, err := zw.Write(tarball.Bytes()); err != nil {
-		return nil, "", err
-	}
-	return zipped.Bytes(), digest.FromBytes(tarball.Bytes()), zw.Close()
+	err = errors.Join(err, tw.Close(), zw.Close())
+	return zipped.Bytes(), sum.Digest(), err
 }

@@ -1,0 +1,46 @@
+package demo
+
+import (
+	"context"
+	"net"
+	"sync"
+	"syscall"
+)
+
+// link is the connection of a site to its parent. Only the site dials it, so the site's dialer can break it.
+type link struct {
+	parent string // the address
+
+	mu  sync.Mutex
+	up  context.Context // ends when the link breaks
+	end context.CancelFunc
+}
+
+// restore lets the link carry new connections. A new link needs it, too.
+func (l *link) restore() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.up, l.end = context.WithCancel(context.Background())
+}
+
+// cut closes the connections of the link, and refuses new ones.
+func (l *link) cut() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.end()
+}
+
+// dial implements env.Env.Dial.
+func (l *link) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	l.mu.Lock()
+	up := l.up
+	l.mu.Unlock()
+	if address == l.parent && up.Err() != nil {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: syscall.ENETUNREACH}
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, network, address)
+	if address == l.parent && err == nil {
+		context.AfterFunc(up, func() { _ = conn.Close() })
+	}
+	return conn, err
+}

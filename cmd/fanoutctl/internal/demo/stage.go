@@ -1,0 +1,142 @@
+package demo
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const (
+	columns = 80
+	// attempts is how often a command is tried. On a busy machine, one may meet an election.
+	attempts = 5
+)
+
+// stage prints texts and runs commands. After the first error its methods do nothing, so a story needs no checks.
+type stage struct {
+	Options
+	*Fabric
+	ctx    context.Context
+	fail   context.CancelCauseFunc // ends ctx
+	target string                  // the flag that names the demo's agent
+	link   *link                   // of Shenzhen
+}
+
+func (s *stage) check(err error) {
+	if err != nil {
+		s.fail(err)
+	}
+}
+
+// Write prints whole lines, and breaks those that are too long.
+func (s *stage) Write(p []byte) (int, error) {
+	s.print(view.Fit(string(p), columns))
+	return len(p), nil
+}
+
+func (s *stage) print(text string) {
+	if s.ctx.Err() == nil {
+		_, err := io.WriteString(s.Out, text)
+		s.check(err)
+	}
+}
+
+// fill breaks a text into lines, and puts a separator between them. It may add two columns to a line.
+func fill(text, separator string) string {
+	return strings.ReplaceAll(view.Fit(text, columns-2), "\n    ", separator)
+}
+
+// say prints a paragraph, and gives the user time to read it.
+func (s *stage) say(format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	s.print("\n" + fill(text, "\n") + "\n")
+	s.pause(time.Duration(len(text)) * 35 * time.Millisecond)
+}
+
+func (s *stage) pause(d time.Duration) {
+	if s.Story && s.Screen.Terminal {
+		_ = wait.For(s.ctx, d) // the end of ctx is reported at the end of the story
+	}
+}
+
+func (s *stage) bold(text string) string {
+	if s.Screen.Color {
+		return "\x1b[1m" + text + "\x1b[0m"
+	}
+	return text
+}
+
+func (s *stage) chapter(title string) {
+	s.print("\n\n" + s.bold(title) + "\n" + strings.Repeat("=", len(title)) + "\n")
+}
+
+// show prints a command, and runs it with its output. It returns how long the command took.
+func (s *stage) show(command string) time.Duration {
+	s.print("\n" + s.bold(fill("$ fanoutctl "+s.target+" "+command, " \\\n    ")) + "\n")
+	out, caps, began := s.Out, s.Screen, time.Now()
+	if !caps.Terminal {
+		out, caps = s, screen.Fixed(columns, 0, false)
+		caps.Terminal = false
+	}
+	s.run(out, caps, strings.Fields(command))
+	defer s.pause(3 * time.Second)
+	return time.Since(began)
+}
+
+// quietly runs a command without showing it.
+func (s *stage) quietly(args ...string) { s.run(io.Discard, screen.Caps{}, args) }
+
+// ask decodes the document that a command prints.
+func ask[T any](s *stage, args ...string) (doc T) {
+	var out bytes.Buffer
+	s.run(&out, screen.Caps{}, append(args, "-o", "json"))
+	for docs := json.NewDecoder(&out); s.ctx.Err() == nil && docs.More(); { // each attempt may have printed one
+		doc = *new(T)
+		s.check(docs.Decode(&doc))
+	}
+	return doc
+}
+
+func (s *stage) run(out io.Writer, caps screen.Caps, args []string) {
+	for n := 1; s.ctx.Err() == nil; n++ {
+		err := s.Run(s.ctx, out, caps, append(strings.Fields(s.target), args...))
+		if err == nil {
+			return
+		}
+		if n == attempts {
+			s.fail(fmt.Errorf("fanoutctl %s: %w", strings.Join(args, " "), err))
+		}
+		_ = wait.For(s.ctx, time.Second<<n) // the loop checks ctx
+	}
+}
+
+// until waits for a condition.
+func (s *stage) until(done func() bool) {
+	for !done() && wait.For(s.ctx, 200*time.Millisecond) == nil {
+	}
+}
+
+// program returns how a shell in any directory calls this program.
+func program() string {
+	path, err := os.Executable()
+	if err != nil {
+		return os.Args[0]
+	}
+	found, _ := exec.LookPath("fanoutctl")
+	self, _ := os.Stat(path)
+	if other, err := os.Stat(found); err == nil && os.SameFile(self, other) {
+		return "fanoutctl"
+	}
+	return regexp.MustCompile(`[^\pL\d_./-]`).ReplaceAllString(path, `\$0`)
+}

@@ -1,0 +1,248 @@
+package demo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const (
+	linkRate = "4 Mbit/s"
+	stable   = repository + ":stable"
+)
+
+const settings = `apiVersion: fanout/v1
+kind: Budget
+metadata: {name: slow}
+spec: {groups: ['hq/*', 'hq/*/*'], link: [{rate: ` + linkRate + `}]}
+---
+apiVersion: fanout/v1
+kind: Plan
+metadata: {name: waves}
+spec:
+  defaults: {maxConcurrent: 100%, onOffline: wait}
+  waves:
+  - {name: canary, groups: [hq/guangdong/shenzhen], soak: 3s}
+  - {name: guangdong, groups: [hq/guangdong, hq/guangdong/foshan], soak: 3s}
+  - {name: rest, groups: ['**']}
+`
+
+// tour is the part that the user sees. It returns when ctx ends, or with an error.
+func (s *stage) tour(ctx context.Context) error {
+	bounded, cancel := s.Bound(ctx)
+	defer cancel()
+	s.ctx, s.fail = context.WithCancelCause(bounded)
+	s.print(fmt.Sprintf("Starting %d sites with data in %s …\n", len(s.Sites), s.Dir))
+	s.check(s.waitReady(s.ctx))
+	switch fresh := s.digestAt(s.Sites[headquarters], tag(0)) == ""; {
+	case fresh && s.Story:
+		s.introduce()
+		s.deliver()
+		s.update()
+		s.outage()
+		s.release()
+		s.quietly("budget", "delete", "slow")
+		s.chapter("Your turn")
+		s.say("The sites keep running, and their links have no limit now.")
+	case fresh:
+		s.push(0)
+	case s.Story:
+		s.say("This directory has the data of an earlier run, so the story is skipped.")
+	}
+	s.quietly("publish", ref(0), "--wait")
+	s.invite()
+	if err := context.Cause(s.ctx); err != nil {
+		return err
+	}
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+func (s *stage) introduce() {
+	text, file := settings, filepath.Join(s.Dir, "settings.yaml")
+	for _, p := range plan {
+		if p.displayName != "" {
+			text += fmt.Sprintf("---\napiVersion: fanout/v1\nkind: Group\nmetadata: {name: %s}\nspec: {groups: [%s], displayName: %s}\n",
+				filepath.Base(p.group), p.group, p.displayName)
+		}
+	}
+	s.check(os.WriteFile(file, []byte(text), 0o600))
+	s.synced()
+	s.quietly("apply", "-f", file)
+	s.say("This is a company with headquarters, two provinces and four cities. Each site has a real agent and its "+
+		"own registry, and each link between them is limited to %s. All figures are measured now.", linkRate)
+	s.synced()
+	s.show("tree")
+}
+
+func (s *stage) deliver() {
+	s.chapter("1. One push reaches all sites")
+	s.say("We push the image of a small web shop to headquarters. fanout takes it to the provinces, and from there to the cities.")
+	size := s.push(0)
+	took := s.show("publish " + ref(0) + " --wait")
+	s.say("%s reached all sites in %.1f s. %s", view.Bytes(size), took.Seconds(), s.count(tag(0), 0))
+}
+
+func (s *stage) update() {
+	s.chapter("2. An update costs only what has changed")
+	s.say("Version %s has one new picture and some new prices. Its layer has a new digest, so a plain copy would "+
+		"send all of it again.", tag(1))
+	size := s.push(1)
+	s.show("publish " + ref(1) + " --wait")
+	var sites []view.Site
+	s.until(func() bool { // only a site that has answered reports its bytes
+		sites = ask[view.Where](s, "where", ref(1)).Sites
+		return !slices.ContainsFunc(sites, func(site view.Site) bool { return !site.Confirmed })
+	})
+	s.show("where " + ref(1))
+	s.say("%s", savings(size, sites))
+}
+
+// savings describes what the links have carried for an image, as the sites report it.
+func savings(size int64, sites []view.Site) string {
+	var links, deltas, received int64
+	for _, site := range sites {
+		if site.Group != plan[headquarters].group {
+			if links++; site.BytesSaved > 0 {
+				deltas, received = deltas+1, received+site.BytesReceived
+			}
+		}
+	}
+	if deltas == 0 {
+		return fmt.Sprintf("No site reports a delta for the %s of this image. The machine may be too busy to make one.", view.Bytes(size))
+	}
+	return fmt.Sprintf("On %d of %d links, a delta of %s replaced %s: that is %.1f %%. Those sites rebuilt the layer "+
+		"with the same digest. Inside headquarters, it travels whole.",
+		deltas, links, view.Bytes(received/deltas), view.Bytes(size), 100*float64(received/deltas)/float64(size))
+}
+
+func (s *stage) outage() {
+	city := s.Sites[shenzhen]
+	s.chapter("3. A city is cut off, and catches up by itself")
+	s.say("We break the link to Shenzhen, and push version %s. The city's agent and registry keep running.", tag(2))
+	s.link.cut()
+	s.until(func() bool {
+		return slices.ContainsFunc(ask[view.Tree](s, "tree", city.Group).Groups, func(g view.Group) bool {
+			return states.Site(g.State) == states.Unreachable
+		})
+	})
+	s.push(2)
+	s.quietly("publish", ref(2), "--wait", "--min", fmt.Sprint(len(s.Sites)-1))
+	s.show("why " + ref(2) + " shenzhen")
+	if s.pause(3 * time.Second); s.digestAt(city, tag(1)) != "" {
+		s.say("%s Shenzhen's registry still serves %s.", s.count(tag(2), 2), tag(1))
+	}
+	s.say("Now the link comes back. Nobody repairs or restarts anything.")
+	s.link.restore()
+	began := time.Now()
+	s.until(func() bool { return s.digestAt(city, tag(2)) != "" })
+	took := time.Since(began)
+	s.quietly("publish", ref(2), "--wait")
+	s.show("why " + ref(2) + " shenzhen")
+	s.say("Shenzhen caught up in %.1f s. %s", took.Seconds(), s.count(tag(2), 2))
+}
+
+func (s *stage) release() {
+	s.quietly("promote", ref(1), "--as", "stable", "--yes", "--wait")
+	s.chapter("4. A release goes out in waves, and is rolled back")
+	s.say("The shops run the tag \"stable\", which is version %s. We move it to %s in three waves: Shenzhen, "+
+		"the rest of Guangdong, and all others.", tag(1), tag(2))
+	s.show("promote " + ref(2) + " --as stable --plan waves --yes --wait")
+	s.synced()
+	s.say("%s But the new prices are wrong, so we roll back.", s.count("stable", 2))
+	s.show("rollout rollback " + stable + " --yes --wait")
+	s.synced()
+	s.say("%s", s.count("stable", 1))
+}
+
+// invite prints the addresses, and commands to try. Scripts wait for its last line.
+func (s *stage) invite() {
+	first, self := s.Sites[headquarters], program()
+	command := func(args string) string { return "  " + fill(self+" "+args, " \\\n      ") + "\n" }
+	s.print(fmt.Sprintf("\n%s\nEvery registry has %s:\n", s.synced().Summary(), ref(0)))
+	for _, site := range s.Sites {
+		fmt.Fprintf(s, "  %-6s %-24s http://%s\n", site.Name, site.Group, site.Registry)
+	}
+	s.print(fmt.Sprintf(`
+In another terminal, see whether all is well, and open the web page:
+%[3]s%[4]sPush your own image to headquarters, and see where it is:
+  crane copy IMAGE %[1]s/my/app:1.0
+  docker tag IMAGE %[1]s/my/app:1.0 && \
+      docker push %[1]s/my/app:1.0
+%[5]sThe agent at headquarters also answers at its own addresses:
+%[6]s  http://%[2]s/ in a browser
+
+Press Ctrl-C to stop the demo.
+`, first.Registry, first.HTTP, command(s.target+" status"), command(s.target+" ui"),
+		command(s.target+" where my/app:1.0"), command("--server "+first.Fabric+" tree")))
+}
+
+// synced waits until all sites are synced, and returns that tree.
+func (s *stage) synced() (tree view.Tree) {
+	s.until(func() bool {
+		tree = ask[view.Tree](s, "tree")
+		left := len(s.Sites)
+		for _, g := range tree.Groups {
+			for _, m := range g.Members {
+				if states.Site(m.State) == states.Synced {
+					left--
+				}
+			}
+		}
+		return left == 0
+	})
+	return tree
+}
+
+func (s *stage) push(version int) (size int64) {
+	first := s.Sites[headquarters]
+	fmt.Fprintf(s, "\nPushing %s to %s …\n", ref(version), first.Registry)
+	s.atRegistry(first, func(c *registry.Client) (err error) {
+		size, err = pushSample(s.ctx, c, version)
+		return err
+	})
+	return size
+}
+
+// count asks the registries themselves, and says how many have a version under a name.
+func (s *stage) count(name string, version int) string {
+	want, n := s.digestAt(s.Sites[headquarters], tag(version)), 0
+	for _, site := range s.Sites {
+		if s.digestAt(site, name) == want {
+			n++
+		}
+	}
+	if name != tag(version) {
+		return fmt.Sprintf("%d of %d registries serve %s as %q.", n, len(s.Sites), tag(version), name)
+	}
+	return fmt.Sprintf("%d of %d registries serve %s.", n, len(s.Sites), name)
+}
+
+// digestAt returns the digest of a tag in the registry of a site, or "" if it lacks the tag.
+func (s *stage) digestAt(site Site, tag string) (digest string) {
+	s.atRegistry(site, func(c *registry.Client) error {
+		m, err := c.Manifest(s.ctx, repository, tag)
+		if digest = m.Digest; errors.Is(err, registry.ErrNotFound) {
+			return nil
+		}
+		return err
+	})
+	return digest
+}
+
+func (s *stage) atRegistry(site Site, f func(*registry.Client) error) {
+	c, err := registry.New(registry.Config{URL: "http://" + site.Registry})
+	if err == nil {
+		defer c.CloseIdle()
+		err = f(c)
+	}
+	s.check(err)
+}
