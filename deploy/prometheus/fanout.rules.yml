@@ -1,4 +1,4 @@
-# Alerts over the metrics of docs/monitoring.md. Each one says what to do. There is none for what recovers by itself soon.
+# Alerts over the metrics of docs/reference/metrics.md. Each one says what to do. There is none for what recovers by itself soon.
 # Copy the file as it is and name it under rule_files. The scrape job is called fanout here.
 groups:
 - name: fanout
