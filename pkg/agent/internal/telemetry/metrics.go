@@ -8,7 +8,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 )
 
-// Counts are the metrics that the agent itself counts. Each one is explained in docs/monitoring.md.
+// Counts are the metrics that the agent itself counts. Each one is explained in docs/reference/metrics.md.
 // No label is a ref, tag, digest or blob: their number has no bound.
 type Counts struct {
 	deliveries  *prometheus.CounterVec

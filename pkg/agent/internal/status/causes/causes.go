@@ -125,7 +125,7 @@ type Cause struct {
 // TestAdvice lists what each answer of a registry leads to.
 //
 // If errors get a new cause, scripts and alerts still expect the one that they had: it goes into widerCauses. Tests ask
-// for that and for the rest: Chinese texts in pkg/web/assets, and a row in docs/operations.md.
+// for that and for the rest: Chinese texts in pkg/web/assets, and a row in docs/reference/causes.md.
 var All = []Cause{
 	// The image itself, whatever the registry answered about its parts.
 	{"referrers-left-out", as[*LeftOutError],
