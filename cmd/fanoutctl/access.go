@@ -23,7 +23,7 @@ func (a *app) accessCommand() *cobra.Command {
 		Use:   "access",
 		Short: "Manage who may do what",
 		Long: `Give roles to people, and repositories to groups. The roles are viewer, operator (of a subtree),
-publisher (of repositories), approver and admin. Headquarters keeps the table, and every group has a
+publisher (of repositories), approver and admin. Headquarters keeps the roles, and every group has a
 copy. Until a file is applied, everybody with a user certificate may do everything.`,
 		Example: `  fanoutctl access apply -f access.yaml
   fanoutctl access list

@@ -23,7 +23,7 @@ func (a *app) budgetCommand() *cobra.Command {
 	return parent(&cobra.Command{
 		Use:   "budget",
 		Short: "Manage how fast content may cross links",
-		Long: `A budget limits the rate of content on the links of some groups, by a weekly schedule. A rate of 0
+		Long: `A budget is a bandwidth limit for the links of some groups, with a weekly schedule. A rate of 0
 stops content; records, health, rollbacks and revocations still pass. The first budget that selects
 a group applies.`,
 		Example: `  fanoutctl budget apply -f budgets.yaml

@@ -18,7 +18,7 @@ import (
 func (a *app) caCommand() *cobra.Command {
 	return parent(&cobra.Command{
 		Use:   "ca",
-		Short: "Create certificates with a small certificate authority",
+		Short: "Create certificates with a small certificate authority (CA)",
 		Long: `Create the certificates (SPIFFE IDs) that agents and users authenticate with, if you don't have
 SPIRE, cert-manager or Vault. These commands only work on local files, except revoke and unrevoke, which
 connect to an agent of headquarters.`,
@@ -34,7 +34,7 @@ func (a *app) caInitCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "Create a certificate authority",
-		Long: `Create ca.crt and ca.key in a directory. An existing authority is never overwritten.
+		Long: `Create ca.crt and ca.key in a directory. An existing CA is never overwritten.
 
 Keep ca.key secret: anyone who has it can impersonate any agent or user. Agents need it only if they
 issue certificates, which those at headquarters do with authority.dir.`,
@@ -60,7 +60,7 @@ issue certificates, which those at headquarters do with authority.dir.`,
 	cmd.Flags().StringVar(&dir, "dir", "", "directory to write to (required)")
 	// It hides the global flag of the same name, which is the expected trust domain of the agent.
 	cmd.Flags().StringVar(&trustDomain, "trust-domain", "", "trust domain of the fabric, such as example.com (required)")
-	cmd.Flags().BoolVar(&ifMissing, "if-missing", false, "keep the authority that the directory has already")
+	cmd.Flags().BoolVar(&ifMissing, "if-missing", false, "keep the CA that the directory has already")
 	require(cmd, "dir", "trust-domain")
 	return cmd
 }
@@ -97,7 +97,7 @@ a certificate, issue it again to the same directory; agents reload the files aut
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&caDir, "ca-dir", "", "directory of the certificate authority (required)")
+	f.StringVar(&caDir, "ca-dir", "", "directory of the CA (required)")
 	f.StringVar(&id.Group, "group", "", "path of the site's group, such as hq/guangdong")
 	f.StringVar(&id.Site, "site", "", "name of the site")
 	f.StringVar(&id.User, "user", "", "name of the user")

@@ -28,7 +28,7 @@ func (a *app) catalogCommand() *cobra.Command {
 	return parent(&cobra.Command{
 		Use:   "catalog",
 		Short: "Save and restore the catalog",
-		Long: `The catalog records which image every site should have. Headquarters writes it; other groups hold
+		Long: `The catalog records which image every site should have. Headquarters writes it; other groups have
 the part that they subscribe to. It is small and contains no image content.`,
 		Example: `  fanoutctl catalog save /backup/catalog
   fanoutctl catalog restore /backup/catalog`,
@@ -71,7 +71,7 @@ have and report "foreign epoch" until an operator runs "fanoutctl epoch accept" 
 With signed records, the groups return later purges and revocations to headquarters when they
 connect. Without them, repeat those yourself. Always repeat later changes of roles and policies.
 
-The root of headquarters needs free space for a copy of FILE in its dataDir.
+The leader of headquarters needs free space for a copy of FILE in its dataDir.
 If the restore is interrupted, nothing can be published until you run it again.`,
 		Example: `  fanoutctl --server hq-a:7400 catalog restore /backup/catalog
   gunzip < /backup/catalog.gz | fanoutctl catalog restore -`,
@@ -100,7 +100,7 @@ func (a *app) catalogAdoptCommand() *cobra.Command {
 --server. Use it if headquarters was lost and no backup is as recent as that group's catalog. It
 does the same as "catalog save" there and "catalog restore" here.
 
-A group holds only what it and the groups below it subscribe to. If that is not the whole catalog,
+A group has only what it and the groups below it subscribe to. If that is not the whole catalog,
 the command reports which part it is and requires --yes.`,
 		Example: `  fanoutctl --server hq-a:7400 catalog adopt --from gd-a:7400`,
 		Args:    noArgs, ValidArgsFunction: cobra.NoFileCompletions,
@@ -134,7 +134,7 @@ func (a *app) epochCommand() *cobra.Command {
 	return parent(&cobra.Command{
 		Use:   "epoch",
 		Short: "Accept the catalog of a new headquarters",
-		Long: `An epoch is one lifetime of headquarters' catalog. A group doesn't follow an epoch that doesn't
+		Long: `An epoch is one history of headquarters' catalog. A group doesn't follow an epoch that doesn't
 continue the one it has, until an operator accepts it.`,
 		Example: `  fanoutctl epoch accept`,
 	}, &cobra.Command{

@@ -118,7 +118,7 @@ func (a *app) configSetCommand() *cobra.Command {
 		Long: `Create or change a context from --server, --tls-cert, --tls-key, --tls-ca and --trust-domain.
 Flags that you don't give leave their setting unchanged. The first context becomes the current
 one. The file is rewritten without its comments. Without --trust-domain, the context uses the trust
-domain of the certificate, or else that of the authority.`,
+domain of the certificate, or else that of the CA.`,
 		Example: `  fanoutctl config set lab --server 127.0.0.1:7400
   fanoutctl config set here --server unix:/run/fanoutd/fanoutd.sock`,
 		Args:              args(1, 1, "the NAME of a context"),

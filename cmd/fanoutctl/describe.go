@@ -16,7 +16,7 @@ func (a *app) describeCommand() *cobra.Command {
 		Use:   "describe GROUP|SITE|REF",
 		Short: "Show details of a group, a site or an image",
 		Long: `Show everything that the agent's group knows about
-  a group  its state, root, position, parents, subscription and freeze; its members with their vote,
+  a group  its state, leader, position, parents, subscription and freeze; its members with their vote,
            registry, disk, certificate and version; current transfers, attached groups and rollouts
   a site   the same for one site, and each image that is not delivered, with the cause and the fix
   a ref    its record (digest, publisher, time, site, previous digest, signatures), size, platforms

@@ -23,7 +23,7 @@ func (a *app) diffCommand() *cobra.Command {
 differ are listed with the digest in each site's catalog and registry. Manifests and blobs are not
 checked; use "fanoutctl verify" for that.
 
-A group is represented by its root, or by its first member with a registry. If two sites subscribe
+A group is represented by its leader, or by its first member with a registry. If two sites subscribe
 to different repositories, only the repositories that both have are compared. A witness has no
 registry, so only its catalog is compared.
 

@@ -59,7 +59,7 @@ func (a *app) harborLogins(cmd *cobra.Command) *harborFlags {
 
 func (a *app) harborAddress(cmd *cobra.Command, f *harborFlags) {
 	cmd.Flags().StringVar(&f.url, "url", "", "address of Harbor, such as https://harbor.example.com (required)")
-	cmd.Flags().StringVar(&f.caFile, "ca-file", "", "authority of Harbor's certificate, if the system does not trust it")
+	cmd.Flags().StringVar(&f.caFile, "ca-file", "", "CA of Harbor's certificate, if the system does not trust it")
 	require(cmd, "url")
 }
 

@@ -18,7 +18,7 @@ func (a *app) harborCutoverCommand() *cobra.Command {
 		Short: "Replace replication rules of Harbor, or give them back",
 		Long: `Disable replication rules in Harbor, wait until their last runs have ended, and let fanout deliver their
 repositories. The sites stay in shadow mode for all others. If fanout would deliver more or less than a rule,
-the command says so, and changes nothing without --yes. Rules that send the same repositories to one place are
+the command says so, and changes nothing without --yes. Rules that send the same repositories to one site are
 replaced together.
 
 With --undo, fanout stops first, and then the rules are enabled again, unless they were disabled before. Run the

@@ -27,8 +27,9 @@ since the rights depend on its version, which must be 2.5 or later. Additional r
 are kept, unless they prevent it from working. If the account has expired, or expires within 30 days, the
 command removes its expiry.
 
-The command also creates the project fanout, where the agent holds images, and makes sure that it is private and has
-no quota. It names the rules for tag retention and immutable tags that work against the agent, and changes none of them.
+The command also creates the project fanout, where the agent keeps its holds, and makes sure that it is private
+and has no quota. It names the rules for tag retention and immutable tags that work against the agent, and changes
+none of them.
 
 The command prints the lines that the agent's configuration needs. With --write it also sets them there, and
 leaves the rest of the file as it is. What the agent uses now keeps working until you restart it.

@@ -62,12 +62,12 @@ func (a *app) initCommand() *cobra.Command {
 for the settings that you have not given as flags. It detects the kind of registry, the address of this
 machine, and free ports.
 
-It writes the configuration, an authority that issues the certificates of all sites, the keys for signed
+It writes the configuration, a CA that issues the certificates of all sites, the keys for signed
 records, and who may do what. You become the administrator: the command creates your certificate, and a
 context of fanoutctl that uses it. As root under systemd it also sets up the service fanoutd, unless you
 choose another --dir.
 
-The agent's own registry serves only this machine. With --registry-host it serves the network, over HTTPS:
+The embedded registry serves only this machine. With --registry-host it serves the network, over HTTPS:
 anybody there can pull, and you get a password with which you push.
 
 All other sites join with "fanoutctl token create". An existing configuration is never overwritten. Move
@@ -112,7 +112,7 @@ func registryFlags(f interface {
 	f.StringVar(&r.Type, "registry-type", "", "harbor, oci, embedded, or none for a witness (default: what the registry says)")
 	f.StringVar(&r.Username, "registry-username", "", "account at the registry")
 	f.StringVar(&r.PasswordFile, "registry-password-file", "", "file with the password of the account")
-	f.StringVar(&r.CAFile, "registry-ca-file", "", "authority of the registry's certificate, if this machine does not trust it")
+	f.StringVar(&r.CAFile, "registry-ca-file", "", "CA of the registry's certificate, if this machine does not trust it")
 }
 
 // defaultUser returns the name of the user, as far as a certificate can contain it.

@@ -45,7 +45,7 @@ If you can't reach headquarters, replace the addresses by that of any other agen
 	f := cmd.Flags()
 	f.StringVar(&user, "user", "", "name of the user (required)")
 	f.StringVar(&token, "token", "", "token for this user (required)")
-	f.StringArrayVar(&sums, "authority", nil, "checksum of the fabric's authority (required)")
+	f.StringArrayVar(&sums, "authority", nil, "checksum of the fabric's CA (required)")
 	f.StringVar(&out, "out", "", "directory to write to, instead of adding a context")
 	require(cmd, "user", "token", "authority")
 	return cmd

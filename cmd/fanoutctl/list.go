@@ -27,7 +27,7 @@ repository or a pattern, in which ** matches any number of path components. --al
 signatures and deleted tags.
 
 The list includes everything that was published before the command started, whichever member of a
-group you ask: the agent checks with the root of its group. If the group has no root, use --local
+group you ask: the agent checks with the leader of its group. If the group has no leader, use --local
 to list what this agent has, which may be out of date.`,
 		Example: `  fanoutctl images
   fanoutctl images 'team/**' --all
@@ -60,7 +60,7 @@ to list what this agent has, which may be out of date.`,
 		},
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "also list signatures and deleted tags")
-	cmd.Flags().BoolVar(&local, "local", false, "list what this agent has, without asking the root of its group")
+	cmd.Flags().BoolVar(&local, "local", false, "list what this agent has, without asking the leader of its group")
 	return cmd
 }
 

@@ -67,7 +67,7 @@ login, and renew it, for all agents of the trust domain. It is in $XDG_CONFIG_HO
 	cmd.Flags().StringVar(&f.conf.Issuer, "issuer", "", "address of the OpenID Connect server (default: the agent's)")
 	cmd.Flags().StringVar(&f.conf.ClientID, "client-id", "", "ID of fanout there (default: the agent's)")
 	cmd.Flags().StringVar(&f.secretFile, "client-secret-file", "", "file with the secret of that ID, if it has one")
-	cmd.Flags().StringVar(&f.conf.CAFile, "issuer-ca", "", "authority of the server's certificate, if the system does not trust it")
+	cmd.Flags().StringVar(&f.conf.CAFile, "issuer-ca", "", "CA of the server's certificate, if the system does not trust it")
 	cmd.Flags().BoolVar(&f.device, "device", false, "log in with a code on another device")
 	cmd.Flags().Uint16Var(&f.port, "port", 0, "port for the answer of the browser, if the server allows only one (default: any)")
 	a.completeFlag(cmd, "issuer-ca", completeFiles)

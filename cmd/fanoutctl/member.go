@@ -15,7 +15,7 @@ func (a *app) memberCommand() *cobra.Command {
 		Use:   "member",
 		Short: "Manage the members of the agent's group",
 		Long: `Manage the raft members of the agent's group. You can ask any member; it forwards changes to the
-root.`,
+leader.`,
 		Example: `  fanoutctl member list
   fanoutctl member add gd-d 127.0.0.1:7401
   fanoutctl --server unix:/run/fanoutd/fanoutd.sock member list -o yaml`,
@@ -27,8 +27,9 @@ func (a *app) memberListCommand() *cobra.Command {
 		Use:     "list",
 		Aliases: []string{"ls"},
 		Short:   "List the members: role, vote, state and addresses",
-		Long: `List the raft members of the agent's group: which one is root, which ones have a vote, and their
-addresses. A member is pending until its agent joins, and gets its vote when it has caught up.`,
+		Long: `List the raft members of the agent's group: which one is the leader, which ones have a vote, and
+their addresses. Tables and JSON print the leader as "root". A member is pending until its agent
+joins, and gets its vote when it has caught up.`,
 		Example:           `  fanoutctl member list`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
@@ -71,7 +72,7 @@ func (a *app) memberRemoveCommand() *cobra.Command {
 		Short:   "Remove a site from the group",
 		Long: `Remove SITE from the agent's group permanently. Its agent can't join again, even if configuration
 files still list it, until you add it with "fanoutctl member add". Its registry keeps serving what
-it has. A root transfers leadership before it is removed.
+it has. A leader transfers leadership before it is removed.
 
 The command fails for the last member, and if too few of the remaining members are reachable to
 form a majority. You can remove a dead member as long as a majority of all members, including the
@@ -92,8 +93,8 @@ func (a *app) memberLeadCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "lead [SITE]",
 		Short: "Transfer leadership to another member",
-		Long: `Make SITE the root of the agent's group. Without SITE, any other suitable member is chosen: one
-that has a vote and a working registry. The command returns when the new root leads. A witness
+		Long: `Make SITE the leader of the agent's group. Without SITE, any other suitable member is chosen: one
+that has a vote and a working registry. The command returns when the new leader has taken over. A witness
 leads only while no member has a working registry.`,
 		Example: `  fanoutctl member lead gd-b
   fanoutctl member lead`,

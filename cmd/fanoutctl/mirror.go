@@ -34,7 +34,7 @@ then has the same name everywhere. The other registries of the site's group foll
 
 Nodes never fall back to headquarters, because that would bypass waves, freezes and budgets.
 
---dir writes the files below a directory that stands for the root of a node. It replaces only files that this
+--dir writes the files below a directory that stands for / on a node. It replaces only files that this
 command wrote.`,
 		Example: `  fanoutctl mirror sz-a --runtime containerd
   fanoutctl mirror sz-a --runtime k3s --dir sz-nodes

@@ -194,7 +194,7 @@ func (a *app) releaseDiffCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "diff -f FILE",
 		Short: "Show what a release would change",
-		Long: `Show the images in FILE whose version differs from what the groups show now: by wave, with the version
+		Long: `Show the images in FILE whose version differs from what the groups have now: by wave, with the version
 and the build date that the images name. The command warns if the release goes back to older images.
 Nothing is changed.
 

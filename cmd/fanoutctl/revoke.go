@@ -23,7 +23,7 @@ To let it in again, give it a new certificate: a site joins with a new token (fa
 user gets one from "fanoutctl ca issue". The old ones stay refused. With SPIRE, cert-manager or Vault, also stop
 these from issuing new ones.
 
-A site of headquarters has the authority, too. If it was stolen, then replace that with "fanoutctl ca rotate".`,
+A site of headquarters has the CA, too. If it was stolen, then replace that with "fanoutctl ca rotate".`,
 		Example: `  fanoutctl ca revoke site gd-a
   fanoutctl ca revoke user hq/guangdong/bob`,
 		Args: args(2, 2, "site or user, and a NAME"), ValidArgsFunction: cobra.NoFileCompletions,
@@ -61,15 +61,15 @@ func (a *app) caRotateCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rotate",
 		Short: "Replace a certificate authority by a new one",
-		Long: `Replace the authority in a directory by a new one. An agent of headquarters that has it in authority.dir
+		Long: `Replace the CA in a directory by a new one. An agent of headquarters that has it in authority.dir
 notices that by itself, and the other members copy it: all sites whose certificates renew themselves get new
-ones within a minute. The old authority stays trusted, so that users and other sites can get theirs.
+ones within a minute. The old CA stays trusted, so that users and other sites can get theirs.
 
-When all have a new certificate, end the trust in the old authority with --finish. Sites that were offline
+When all have a new certificate, end the trust in the old CA with --finish. Sites that were offline
 can still renew their certificates after that.
 
 If the old key was stolen, add --leaked to --finish. Sites that still have an old certificate must then join
-again with a new token. Between the two commands, the thief can also obtain the new authority. To prevent that,
+again with a new token. Between the two commands, the thief can also obtain the new CA. To prevent that,
 run the second command immediately after the first, and let all sites join again.`,
 		Example: `  fanoutctl ca rotate --dir /etc/fanout/ca
   fanoutctl ca rotate --dir /etc/fanout/ca --finish`,
@@ -88,9 +88,9 @@ run the second command immediately after the first, and let all sites join again
 			return a.print(view.RotatedAuthority{SchemaVersion: view.SchemaVersion, Dir: dir, Finished: finish})
 		},
 	}
-	cmd.Flags().StringVar(&dir, "dir", "", "directory of the authority (required)")
-	cmd.Flags().BoolVar(&finish, "finish", false, "end the trust in the authorities before the current one")
-	cmd.Flags().BoolVar(&leaked, "leaked", false, "with --finish: do not renew certificates of the old authority either")
+	cmd.Flags().StringVar(&dir, "dir", "", "directory of the CA (required)")
+	cmd.Flags().BoolVar(&finish, "finish", false, "end the trust in the CAs before the current one")
+	cmd.Flags().BoolVar(&leaked, "leaked", false, "with --finish: do not renew certificates of the old CA either")
 	require(cmd, "dir")
 	return cmd
 }

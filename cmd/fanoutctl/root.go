@@ -148,7 +148,7 @@ Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only,
 	durationFlag(f, &a.flags.timeout, "timeout", "time limit for the command, such as 30s; 0 means no limit")
 	f.StringVar(&a.flags.tls.Cert, "tls-cert", "", "file with your certificate ($FANOUT_TLS_CERT)")
 	f.StringVar(&a.flags.tls.Key, "tls-key", "", "file with the private key of your certificate ($FANOUT_TLS_KEY)")
-	f.StringVar(&a.flags.tls.CA, "tls-ca", "", "file with the certificate authority of the fabric ($FANOUT_TLS_CA)")
+	f.StringVar(&a.flags.tls.CA, "tls-ca", "", "file with the CA of the fabric ($FANOUT_TLS_CA)")
 	f.StringVar(&a.flags.tls.TrustDomain, "trust-domain", "", "trust domain of the fabric; by default that of the certificate ($FANOUT_TRUST_DOMAIN)")
 	a.completeFlag(root, "output", fixedCompletion("table", "json", "yaml"))
 	a.completeFlag(root, "context", a.completeContexts)

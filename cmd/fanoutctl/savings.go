@@ -53,7 +53,7 @@ may fetch whole layers instead, because they arrive sooner.`,
 	f := cmd.Flags()
 	f.StringVar(&job.Platform, "platform", "all", "platform to compare, as OS/ARCHITECTURE[/VARIANT]")
 	f.BoolVar(&job.Insecure, "insecure", false, "allow plain HTTP, and accept any certificate of a registry")
-	f.StringVar(&job.CAFile, "ca-file", "", "authority of a registry's certificate, if the system does not trust it")
+	f.StringVar(&job.CAFile, "ca-file", "", "CA of a registry's certificate, if the system does not trust it")
 	a.completeFlag(cmd, "platform", fixedCompletion("all", "linux/amd64", "linux/arm64"))
 	a.completeFlag(cmd, "ca-file", completeFiles)
 	return cmd

@@ -25,7 +25,7 @@ func (a *app) statusCommand() *cobra.Command {
 		Short: "Show whether all is well, and what to do if not",
 		Long: `Show what waits for a person, what is unhealthy, the active rollouts and the backlog, each with the
 command to run next. The exit code is 0 only if nothing waits for a person and all sites are healthy,
-as in "fanoutctl tree --unhealthy". Otherwise it is 3, or 1 if the agent's group has no root.
+as in "fanoutctl tree --unhealthy". Otherwise it is 3, or 1 if the agent's group has no leader.
 
 With GROUP, show only that group and those below it. If you may view only your own region, that is
 the default. Rollouts and conflicts are shown only for the whole fabric, at headquarters.`,

@@ -66,7 +66,7 @@ is transferred. Tags that the rollout created are deleted.
 You can roll back the last three releases of a tag, newest first. That is possible for holds.duration after
 a rollout has ended, unless somebody pushed to the tag or a hundred newer rollouts have ended.
 
-A frozen group keeps its tags. With --frozen, its tags that show images of this rollout return to the
+A frozen group keeps its tags. With --frozen, its tags that have images of this rollout return to the
 previous ones, too. All other changes, including later releases, wait for the end of the freeze.
 You can also run the command again with --frozen later.
 

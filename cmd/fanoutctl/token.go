@@ -22,14 +22,14 @@ func (a *app) tokenCommand() *cobra.Command {
 	return parent(&cobra.Command{
 		Use:   "token",
 		Short: "Let new sites and users join",
-		Long: `Let new sites, people and pipelines join the fabric. Headquarters needs an authority for that: see
+		Long: `Let new sites, people and pipelines join the fabric. Headquarters needs a CA for that: see
 authority.dir in its configuration.`,
 		Example: `  fanoutctl token create --group hq/guangdong --site gd-a
   fanoutctl token list`,
 	}, a.tokenCreateCommand(), a.tokenListCommand(), a.tokenDeleteCommand())
 }
 
-const registryHostHelp = "name or IP address under which the agent's own registry serves its network; can be repeated " +
+const registryHostHelp = "name or IP address under which the embedded registry serves its network; can be repeated " +
 	"(default: only its machine can pull)"
 
 func (a *app) tokenCreateCommand() *cobra.Command {
@@ -120,7 +120,7 @@ func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.Cr
 
 func (a *app) tokenListCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the tokens that have not ended", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		Use: "list", Short: "List the tokens that have not expired", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
 		Long:    "List the tokens that have not expired, and whether they were used. The tokens themselves are not stored.",
 		Example: "  fanoutctl token list",
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -25,6 +25,8 @@ func (a *app) treeCommand() *cobra.Command {
 		Long: `Show all groups that the agent knows and their sites, or only GROUP and the groups below it. If you
 may view only your own region, that is the default.
 
+The table marks the leader of each group with "(root)".
+
 States: synced, syncing, behind, degraded, conflict, unreachable, witness, unknown. A healthy
 group above an unhealthy one shows both: "synced, below: unreachable".
 
@@ -43,7 +45,7 @@ document for each change. It continues when the agent restarts and ends with Ctr
 code 0 after --timeout.
 
 A note below the table says if this group or one above it is disconnected from its parent, so that
-newer revisions may be missing here. If the agent's group has no root, the table shows only what
+newer revisions may be missing here. If the agent's group has no leader, the table shows only what
 this agent knows itself, and the exit code is 1.`,
 		Example: `  fanoutctl tree
   fanoutctl tree hq/guangdong --watch
@@ -118,14 +120,14 @@ States:
   delivering    the image is being copied to the site
   waiting       the site can't start yet; REASON says why
   failed        the last attempt failed; it is retried automatically
-  held          a rollout wave, a promotion or a freeze holds the image back
+  held          the tag waits for a promotion, a wave of a rollout or the end of a freeze
   drifted       someone changed or deleted the tag at the site, or changed its record on the way
   accepted      the tag differs, and the site's configuration accepts that
   unsubscribed  the site doesn't subscribe to the repository
   unpublished   headquarters has a push that is not published, so no other site gets it
   unknown       the site has not reported, or it can't read the image
 
-If the agent's group has no root, the table shows only what this agent knows itself, and the exit
+If the agent's group has no leader, the table shows only what this agent knows itself, and the exit
 code is 1.`,
 		Example: `  fanoutctl where team/app:1.4
   fanoutctl where team/app

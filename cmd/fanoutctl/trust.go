@@ -39,7 +39,7 @@ func (a *app) trustCommand() *cobra.Command {
 		Use:   "trust",
 		Short: "Create the keys with which headquarters signs its records",
 		Long: `Create and change the keys for signed records, so that no group between headquarters and a site can
-change what the site shows. These commands only work on local files and don't connect to an agent.
+change which images the site has. These commands only work on local files and don't connect to an agent.
 
 Run them on a machine that has no agent, and keep root.key there: anyone who has it can sign for
 headquarters.`,

@@ -79,7 +79,7 @@ func (a *app) undoCommand() *cobra.Command {
 		Short: "Restore a tag that was deleted with unpublish",
 		Long: `Publish the image again that REF had before it was deleted. Within holds.duration of the deletion, the
 sites still have the content and nothing is transferred. If a policy stages the repository, only
-headquarters shows the tag again, and the command says which sites need a promotion.`,
+headquarters has the tag again, and the command says which sites need a promotion.`,
 		Example: `  fanoutctl undo team/app:1.4
   fanoutctl undo team/app:1.4 -o json`,
 		Args:              args(1, 1, "one REF"),

@@ -30,7 +30,7 @@ alone if the site's configuration says so. With "drift: accept" they are listed,
 
 Exit codes: 0 equal, or different only where the configuration accepts it; 4 different; 3 no
 difference found, but a site was not checked completely because it, its registry or its group's
-root doesn't answer; 1 unknown site, or the agent can't answer.`,
+leader doesn't answer; 1 unknown site, or the agent can't answer.`,
 		Example: `  fanoutctl verify
   fanoutctl verify gd-a --deep --repair --timeout 1h
   fanoutctl verify -o json | jq '.sites[] | select(.state != "equal") | .differences[]'`,

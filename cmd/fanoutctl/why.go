@@ -20,7 +20,7 @@ func (a *app) whyCommand() *cobra.Command {
 		Use:   "why REF SITE",
 		Short: "Explain why a site has or doesn't have an image, and what to do",
 		Long: `Explain in one sentence whether SITE has REF (REPOSITORY:TAG) and, if not, what prevents it. Then
-show the route from the agent's group down to the site: for each group its root, parent and
+show the route from the agent's group down to the site: for each group its leader, parent and
 revision, whether it has the content, which blob it waits for and from which agent, the registry's
 last error, and the attempts. Then show what you can do about it.
 
