@@ -1,6 +1,7 @@
 package main
 
 import (
+	"flag"
 	"io"
 	"os"
 	"path/filepath"
@@ -10,7 +11,16 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
+
+	"github.com/fanout-io/fanout/internal/testing/manual"
 )
+
+var update = flag.Bool("update", false, "write the help to docs/reference/commands.md")
+
+// TestDocs_Reference: the reference of commands has the current help.
+func TestDocs_Reference(t *testing.T) {
+	manual.CheckCommands(t, newApp(nil, nil, nil, func(string) string { return "" }).root(), *update)
+}
 
 // words splits a command as a shell does, as far as the documents need it: quotes, a comment, a pipe.
 var word = regexp.MustCompile(`"[^"]*"|'[^']*'|\S+`)
@@ -53,18 +63,16 @@ func shown(t *testing.T, file string) map[string][]string {
 		t.Fatal(err)
 	}
 	out := map[string][]string{}
-	heading, block := "", false
-	for line := range strings.Lines(strings.ReplaceAll(string(doc), "\\\n", "")) {
-		line = strings.TrimSpace(line)
+	heading := ""
+	for _, part := range manual.Parts(strings.ReplaceAll(string(doc), "\\\n", "")) {
 		switch {
-		case strings.HasPrefix(line, "```"):
-			block = !block
-		case !block && strings.HasPrefix(line, "#"):
-			heading = strings.TrimLeft(line, "# ")
-			out[heading] = nil
-		case block:
-			if c, ok := strings.CutPrefix(strings.TrimPrefix(line, "$ "), "fanoutctl "); ok {
-				out[heading] = append(out[heading], c)
+		case !part.Code && strings.HasPrefix(part.Text, "#"):
+			heading = strings.Trim(part.Text, "# \n")
+		case part.Code && part.Language != "text": // a text, such as the help, may have a sentence that starts with the name
+			for line := range strings.Lines(part.Text) {
+				if c, ok := strings.CutPrefix(strings.TrimPrefix(strings.TrimSpace(line), "$ "), "fanoutctl "); ok {
+					out[heading] = append(out[heading], c)
+				}
 			}
 		}
 	}
@@ -77,8 +85,12 @@ func TestDocs_CommandsParse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	reference, err := filepath.Glob(filepath.Join("..", "..", "docs", "reference", "*.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
 	n := 0
-	for _, file := range append(files, filepath.Join("..", "..", "README.md")) {
+	for _, file := range slices.Concat(files, reference, []string{filepath.Join("..", "..", "README.md")}) {
 		for heading, commands := range shown(t, file) {
 			for _, c := range commands {
 				n++

@@ -76,8 +76,8 @@ var onlyIn = []struct {
 	{"golang.org/x/oauth2", []string{"internal/auth/login"}, "people log in through internal/auth/login"},
 	{"github.com/expr-lang/expr", []string{"internal/rules/condition"}, "internal/rules/condition bounds the time and memory of expressions"},
 	{"flag", []string{"cmd"}, "only commands read flags"},
-	{"github.com/spf13", []string{"cmd", "internal/testing/surface"},
-		"only commands read flags, and a test lists them"},
+	{"github.com/spf13", []string{"cmd", "internal/testing/surface", "internal/testing/manual"},
+		"only commands read flags, and tests list them"},
 }
 
 // pure packages get all inputs as arguments.
