@@ -3,16 +3,15 @@ package main
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/settings"
 	"github.com/fanout-io/fanout/docs/schemas"
 	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -69,7 +68,6 @@ func (a *app) setAccess(ctx context.Context, req *adminv1.SetAccessRequest) erro
 }
 
 func (a *app) accessApplyCommand() *cobra.Command {
-	var file string
 	req := &adminv1.SetAccessRequest{}
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE",
@@ -79,27 +77,12 @@ at once, and at every other group as soon as it is connected. The command refuse
 the role admin from you, or that would remove all roles, unless you use --force. Users of an agent's own
 machine may always do everything there, through its socket.`,
 		Example: `  fanoutctl access apply -f access.yaml`,
-		Args:    noArgs, ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			data, err := a.readInput(file)
-			if err != nil {
-				return err
-			}
-			if req.Access, err = plan.ParseAccess(file, data); err != nil {
-				return err
-			}
-			if err := a.setAccess(cmd.Context(), req); err != nil || !access.Open(req.GetAccess()) {
-				return err
-			}
-			fmt.Fprintln(a.stderr, "Warning: the file has no bindings. Everybody with a user certificate may operate, publish "+
-				"and approve, and only you may administer.")
-			return nil
-		},
 	}
-	cmd.Flags().StringVarP(&file, "file", "f", "", "file with the roles, or - for stdin (required)")
 	cmd.Flags().BoolVar(&req.Force, "force", false, "apply the file even if you lose the role admin, or no roles are left")
-	require(cmd, "file")
-	return cmd
+	return a.applyKind(cmd, settings.KindAccess, "roles", func(ctx context.Context, s settings.Settings) error {
+		req.Access = s.Access
+		return a.setAccess(ctx, req)
+	})
 }
 
 // actions has what each command needs, by the method that it calls. Commands that only read need the role viewer.

@@ -79,10 +79,34 @@ func (a *app) readSettings(paths []string) (settings.Settings, error) {
 	} else if len(r.Documents()) == 0 {
 		return r.Settings, errors.New("the files have no settings; to print the current ones, run: fanoutctl get -o yaml")
 	}
+	return a.warnOf(r), nil
+}
+
+// warnOf prints the warnings about some files, and returns their settings.
+func (a *app) warnOf(r settings.Reader) settings.Settings {
 	for _, w := range r.Warnings {
 		a.printWarnings([]string{w.String()})
 	}
-	return r.Settings, nil
+	return r.Settings
+}
+
+// applyKind completes a command that applies one file of one kind. what names its content in the help.
+func (a *app) applyKind(cmd *cobra.Command, kind, what string, send func(context.Context, settings.Settings) error) *cobra.Command {
+	file := cmd.Flags().StringP("file", "f", "", "file with the "+what+", or - for stdin (required)")
+	require(cmd, "file")
+	cmd.Args, cmd.ValidArgsFunction = noArgs, cobra.NoFileCompletions
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		var r settings.Reader
+		data, err := a.readInput(*file)
+		if err == nil {
+			_, err = r.Parse(kind, *file, data)
+		}
+		if err != nil {
+			return err
+		}
+		return send(cmd.Context(), a.warnOf(r))
+	}
+	return cmd
 }
 
 // storedSettings returns the settings that the agent has, and the name of the user.
@@ -119,8 +143,11 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 		viewer := access.Check(stored.Access, access.Person{Name: user}, access.Action{Verb: access.Administer}) != nil
 		req.Access.Force = o.force || o.dryRun && viewer
 	}
-	// An approval lasts until the documents change. They are checked each time, to name the groups that do not follow them.
-	setsGroups := req.GetGroups() != nil
+	// Changed Group documents end an earlier approval of removals. Unchanged ones are checked for their warnings, and are
+	// sent only to allow removals.
+	setsGroups := slices.ContainsFunc(doc.Changes, func(c view.SettingChange) bool {
+		return c.Kind == settings.KindGroup && c.Action != view.SettingUnchanged
+	})
 	allowed := stored.RemovalsAllowed && !setsGroups
 	if len(files.Groups) > 0 {
 		doc.AllowsRemovals = o.allowRemovals && !allowed
@@ -153,14 +180,12 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 	return a.print(doc)
 }
 
-// requestsFor returns the requests that make some changes. next has the settings after them.
+// requestsFor returns the requests that make some changes, except those of groups. next has the settings after them.
 func requestsFor(next settings.Settings, changes []view.SettingChange) *adminv1.CheckSettingsRequest {
 	req := &adminv1.CheckSettingsRequest{}
 	for _, c := range changes {
 		switch {
-		case c.Action == view.SettingUnchanged:
-		case c.Kind == settings.KindGroup:
-			req.Groups = &adminv1.SetGroupConfigsRequest{Configs: &catalogv1.GroupConfigs{Configs: next.Groups}}
+		case c.Action == view.SettingUnchanged, c.Kind == settings.KindGroup:
 		case c.Kind == settings.KindBudget:
 			req.Budgets = &adminv1.SetBudgetsRequest{Budgets: next.Budgets}
 		case c.Kind == settings.KindPolicy:

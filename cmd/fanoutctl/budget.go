@@ -10,10 +10,10 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/settings"
 	"github.com/fanout-io/fanout/docs/schemas"
 	"github.com/fanout-io/fanout/internal/rules/budget"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -73,7 +73,6 @@ func (a *app) setBudgets(ctx context.Context, req *adminv1.SetBudgetsRequest) er
 }
 
 func (a *app) budgetApplyCommand() *cobra.Command {
-	var file string
 	var prune bool
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE",
@@ -84,27 +83,11 @@ the budgets in FILE replace all others, in the order of the file. They also appl
 that are running. The command refuses a budget that could never apply.`,
 		Example: `  fanoutctl budget apply -f budgets.yaml
   fanoutctl budget apply -f budgets.yaml --prune`,
-		Args:              noArgs,
-		ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			data, err := a.readInput(file)
-			if err != nil {
-				return err
-			}
-			list, warnings, err := plan.ParseBudgets(file, data, time.LoadLocation, budget.ParseRate)
-			if err != nil {
-				return err
-			}
-			for _, w := range warnings {
-				fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(w.String()))
-			}
-			return a.setBudgets(cmd.Context(), &adminv1.SetBudgetsRequest{Budgets: list, Upsert: !prune})
-		},
 	}
-	cmd.Flags().StringVarP(&file, "file", "f", "", "file with the budgets, or - for stdin (required)")
 	cmd.Flags().BoolVar(&prune, "prune", false, "delete all budgets that are not in the file")
-	require(cmd, "file")
-	return cmd
+	return a.applyKind(cmd, settings.KindBudget, "budgets", func(ctx context.Context, s settings.Settings) error {
+		return a.setBudgets(ctx, &adminv1.SetBudgetsRequest{Budgets: s.Budgets, Upsert: !prune})
+	})
 }
 
 func (a *app) budgetOverrideCommand() *cobra.Command {

@@ -3,13 +3,12 @@ package main
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/settings"
 	"github.com/fanout-io/fanout/docs/schemas"
-	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -62,30 +61,17 @@ func (a *app) setPlan(ctx context.Context, req *adminv1.SetPlanRequest) error {
 }
 
 func (a *app) planApplyCommand() *cobra.Command {
-	var file string
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE",
 		Short: "Store a plan at headquarters",
 		Long: `Store the plan in FILE, or from stdin if FILE is "-", at headquarters. It replaces the plan of the
 same name. Only administrators can do this, since others rely on the gates of a plan. Publishers can
 still promote with a plan of their own.`,
-		Example:           "  fanoutctl plan apply -f canary.yaml",
-		Args:              noArgs,
-		ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			data, err := a.readInput(file)
-			if err != nil {
-				return err
-			}
-			if _, err := plan.Parse(file, data, time.LoadLocation); err != nil {
-				return err
-			}
-			return a.setPlan(cmd.Context(), &adminv1.SetPlanRequest{File: data, FileName: file})
-		},
+		Example: "  fanoutctl plan apply -f canary.yaml",
 	}
-	cmd.Flags().StringVarP(&file, "file", "f", "", "file with the plan, or - for stdin (required)")
-	require(cmd, "file")
-	return cmd
+	return a.applyKind(cmd, settings.KindPlan, "plan", func(ctx context.Context, s settings.Settings) error {
+		return a.setPlan(ctx, &adminv1.SetPlanRequest{File: s.Plans[0].Text, FileName: s.Plans[0].File})
+	})
 }
 
 func (a *app) planDeleteCommand() *cobra.Command {

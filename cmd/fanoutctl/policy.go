@@ -10,10 +10,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/settings"
 	"github.com/fanout-io/fanout/docs/schemas"
 	"github.com/fanout-io/fanout/internal/text/duration"
-	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -63,7 +62,6 @@ func (a *app) setPolicies(ctx context.Context, c *client.Client, req *adminv1.Se
 }
 
 func (a *app) policyApplyCommand() *cobra.Command {
-	var file string
 	var prune bool
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE",
@@ -75,29 +73,13 @@ published are not affected. The command refuses a policy that could never apply,
 repository can match it or because earlier policies match all its repositories.`,
 		Example: `  fanoutctl policy apply -f policies.yaml
   fanoutctl policy apply -f policies.yaml --prune`,
-		Args:              noArgs,
-		ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			data, err := a.readInput(file)
-			if err != nil {
-				return err
-			}
-			list, warnings, err := plan.ParsePolicies(file, data)
-			if err != nil {
-				return err
-			}
-			for _, w := range warnings {
-				fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(w.String()))
-			}
-			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				return a.setPolicies(ctx, c, &adminv1.SetPoliciesRequest{Policies: list, Upsert: !prune})
-			})
-		},
 	}
-	cmd.Flags().StringVarP(&file, "file", "f", "", "file with the policies, or - for stdin (required)")
 	cmd.Flags().BoolVar(&prune, "prune", false, "delete all policies that are not in the file")
-	require(cmd, "file")
-	return cmd
+	return a.applyKind(cmd, settings.KindPolicy, "policies", func(ctx context.Context, s settings.Settings) error {
+		return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+			return a.setPolicies(ctx, c, &adminv1.SetPoliciesRequest{Policies: s.Policies, Upsert: !prune})
+		})
+	})
 }
 
 func (a *app) policyDeleteCommand() *cobra.Command {

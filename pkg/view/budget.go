@@ -50,29 +50,11 @@ func BudgetsOf(list []*catalogv1.Budget) Budgets {
 }
 
 func periodsOf(list []*catalogv1.RatePeriod) (out []budgetPeriod) {
-	clock := func(minute uint32) string { return fmt.Sprintf("%02d:%02d", minute/60, minute%60) }
 	for _, p := range list {
-		out = append(out, budgetPeriod{dayRanges(p.GetDays()), clock(p.GetFrom()), clock(p.GetTo()),
-			budget.FormatRate(p.GetRate())})
+		out = append(out, budgetPeriod{budget.FormatDays(p.GetDays()), budget.FormatMinute(p.GetFrom()),
+			budget.FormatMinute(p.GetTo()), budget.FormatRate(p.GetRate())})
 	}
 	return out
-}
-
-// dayRanges returns days such as Mon-Wed and Sun. Bit 0 is Sunday.
-func dayRanges(bits uint32) (ranges []string) {
-	has := func(day int) bool { return day <= 7 && bits>>(day%7)&1 == 1 }
-	name := func(day int) string { return time.Weekday(day % 7).String()[:3] }
-	for day := 1; day <= 7; day++ {
-		if !has(day) {
-			continue
-		}
-		first := day
-		for has(day + 1) {
-			day++
-		}
-		ranges = append(ranges, strings.Join(slices.Compact([]string{name(first), name(day)}), "-"))
-	}
-	return ranges
 }
 
 // Text lists the budgets in order of precedence, with a line for each period.

@@ -41,11 +41,11 @@ type Describe struct {
 	ImageBytes int64    `json:"imageBytes,omitempty"`
 	Platforms  []string `json:"platforms,omitempty"`
 	// Settings are those of a group that headquarters can set.
-	Settings []GroupSetting `json:"settings,omitempty"`
+	Settings []groupSetting `json:"settings,omitempty"`
 }
 
-// GroupSetting is one key of a group's settings.
-type GroupSetting struct {
+// groupSetting is one key of a group's settings.
+type groupSetting struct {
 	Key   string `json:"key"`
 	Value string `json:"value"`
 	// Own means that the value is from the group's configuration.
@@ -121,7 +121,7 @@ func DescribeOf(r *adminv1.DescribeResponse) Describe {
 		parents, fallbacks := append([]string{}, r.GetParents()...), append([]string{}, r.GetFallbackParents()...)
 		d.Parents, d.FallbackParents, d.Children = &parents, &fallbacks, groups(r.GetChildren())
 		for _, v := range r.GetValues() {
-			d.Settings = append(d.Settings, GroupSetting{v.GetKey(), v.GetValue(), v.GetOwn(), v.GetDocument()})
+			d.Settings = append(d.Settings, groupSetting{v.GetKey(), v.GetValue(), v.GetOwn(), v.GetDocument()})
 		}
 	case "site":
 		pending := PendingOf(r.GetPending()).Refs

@@ -17,11 +17,11 @@ type Applied struct {
 	Changes []SettingChange `json:"changes"`
 	// AllowsRemovals means that the command approves what the settings of groups remove.
 	AllowsRemovals bool          `json:"allowsRemovals"`
-	Effects        []GroupEffect `json:"effects"`
+	Effects        []groupEffect `json:"effects"`
 }
 
-// GroupEffect is what the settings do to the registries of each of some groups.
-type GroupEffect struct {
+// groupEffect is what the settings do to the registries of each of some groups.
+type groupEffect struct {
 	Groups []string `json:"groups"`
 	// Fetched, Removed and Left count tags. Those that are left stay, and no longer follow headquarters.
 	Fetched uint64 `json:"fetched"`
@@ -34,15 +34,15 @@ type GroupEffect struct {
 }
 
 // EffectsOf converts a response.
-func EffectsOf(r *adminv1.CheckSettingsResponse) []GroupEffect {
-	effects := []GroupEffect{}
+func EffectsOf(r *adminv1.CheckSettingsResponse) []groupEffect {
+	effects := []groupEffect{}
 	for _, e := range r.GetEffects() {
-		effects = append(effects, GroupEffect{e.GetGroups(), e.GetFetched(), e.GetRemoved(), e.GetLeft(), e.GetFetchedBytes(), e.GetWaits()})
+		effects = append(effects, groupEffect{e.GetGroups(), e.GetFetched(), e.GetRemoved(), e.GetLeft(), e.GetFetchedBytes(), e.GetWaits()})
 	}
 	return effects
 }
 
-func (e GroupEffect) text(will string) string {
+func (e groupEffect) text(will string) string {
 	if len(e.Groups) > 1 {
 		will += " each"
 	}
@@ -87,16 +87,16 @@ const (
 // Text returns a line for each change. A dry run also shows the lines that differ.
 func (d Applied) Text(Style) string {
 	var b strings.Builder
-	unchanged, will := 0, ""
+	unchanged, will, willBe := 0, "will", ""
 	if d.DryRun {
-		will = "would be "
+		will, willBe = "would", "would be "
 	}
 	for _, c := range d.Changes {
 		if c.Action == SettingUnchanged {
 			unchanged++
 			continue
 		}
-		fmt.Fprintf(&b, "%s %s %s%s", c.Kind, Clean(c.Name), will, c.Action)
+		fmt.Fprintf(&b, "%s %s %s%s", c.Kind, Clean(c.Name), willBe, c.Action)
 		if c.Action == SettingMoved {
 			fmt.Fprintf(&b, " to position %d", c.Position)
 		}
@@ -109,14 +109,14 @@ func (d Applied) Text(Style) string {
 	}
 	switch {
 	case d.AllowsRemovals:
-		b.WriteString("Removals " + cmp.Or(will, "are ") + "allowed.\n")
+		b.WriteString("Removals " + cmp.Or(willBe, "are ") + "allowed.\n")
 	case unchanged == len(d.Changes):
 		b.WriteString("Nothing to change: headquarters has these settings already.\n")
 	case unchanged > 0:
 		fmt.Fprintf(&b, "%d unchanged\n", unchanged)
 	}
 	for _, e := range d.Effects {
-		b.WriteString(e.text(cmp.Or(strings.TrimSuffix(will, " be "), "will")))
+		b.WriteString(e.text(will))
 	}
 	return b.String()
 }

@@ -24,17 +24,17 @@ type Status struct {
 	Sites        int  `json:"sites"`
 	HealthySites int  `json:"healthySites"`
 	// Decisions wait for a person. Unhealthy has an entry for each cause, the most frequent first.
-	Decisions []StatusItem `json:"decisions"`
-	Unhealthy []StatusItem `json:"unhealthy"`
+	Decisions []statusItem `json:"decisions"`
+	Unhealthy []statusItem `json:"unhealthy"`
 	// Rollouts are the active ones that wait for nobody.
-	Rollouts []StatusItem `json:"rollouts"`
+	Rollouts []statusItem `json:"rollouts"`
 	// BytesLeft have still to come to some sites, which SitesFetching counts.
 	BytesLeft     int64 `json:"bytesLeft"`
 	SitesFetching int   `json:"sitesFetching"`
 }
 
-// StatusItem is something to know about some sites, groups or refs, with the command to run next.
-type StatusItem struct {
+// statusItem is something to know about some sites, groups or refs, with the command to run next.
+type statusItem struct {
 	About   []string `json:"about"`
 	Summary string   `json:"summary"`
 	Command string   `json:"command"`
@@ -54,7 +54,7 @@ func (t Tree) WholeFabric() bool {
 // StatusOf sums up the documents of other commands. All but the tree may be empty.
 func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) Status {
 	d := Status{SchemaVersion: SchemaVersion, AsOf: t.AsOf, WholeFabric: t.WholeFabric(), Groups: []string{},
-		Decisions: []StatusItem{}, Unhealthy: []StatusItem{}, Rollouts: []StatusItem{}}
+		Decisions: []statusItem{}, Unhealthy: []statusItem{}, Rollouts: []statusItem{}}
 	for _, g := range t.Groups { // parents come first
 		if !slices.ContainsFunc(d.Groups, func(top string) bool { return grouppath.Within(g.Group, top) }) {
 			d.Groups = append(d.Groups, g.Group)
@@ -65,11 +65,11 @@ func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletion
 		switch {
 		case r.Ended != nil:
 		case r.Phase == catalog.RolloutAwaitingApproval:
-			d.Decisions = append(d.Decisions, StatusItem{about, summary, "fanoutctl rollout approve " + r.ID})
+			d.Decisions = append(d.Decisions, statusItem{about, summary, "fanoutctl rollout approve " + r.ID})
 		case r.Phase == catalog.RolloutPaused: // to resume it would accept its failures
-			d.Decisions = append(d.Decisions, StatusItem{about, summary, "fanoutctl rollout show " + r.ID})
+			d.Decisions = append(d.Decisions, statusItem{about, summary, "fanoutctl rollout show " + r.ID})
 		default:
-			d.Rollouts = append(d.Rollouts, StatusItem{about, summary, "fanoutctl rollout watch " + r.ID})
+			d.Rollouts = append(d.Rollouts, statusItem{about, summary, "fanoutctl rollout watch " + r.ID})
 		}
 	}
 	for _, c := range conflicts.Conflicts {
@@ -95,9 +95,9 @@ func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletion
 
 // decide adds a name to the decision with a summary. The command is that for the first name.
 func (d *Status) decide(name, summary, command string) {
-	i := slices.IndexFunc(d.Decisions, func(item StatusItem) bool { return item.Summary == summary })
+	i := slices.IndexFunc(d.Decisions, func(item statusItem) bool { return item.Summary == summary })
 	if i < 0 {
-		d.Decisions = append(d.Decisions, StatusItem{[]string{name}, summary, command})
+		d.Decisions = append(d.Decisions, statusItem{[]string{name}, summary, command})
 	} else if about := d.Decisions[i].About; about[len(about)-1] != name { // equal names follow each other
 		d.Decisions[i].About = append(about, name)
 	}
@@ -163,7 +163,7 @@ func (d *Status) addSites(t Tree, waits func(Member) bool) {
 	}
 	for _, cause := range causes {
 		first := problems[cause][0]
-		item := StatusItem{Summary: nonEmptyJoin(first.state, ": ", first.reason), Command: d.command("tree") + " --unhealthy"}
+		item := statusItem{Summary: nonEmptyJoin(first.state, ": ", first.reason), Command: d.command("tree") + " --unhealthy"}
 		for _, p := range problems[cause] {
 			if item.About = append(item.About, p.name); p.reason != first.reason {
 				item.Summary = first.state + " (" + nonEmptyJoin(first.name, ": ", first.reason) + ")"
@@ -174,9 +174,9 @@ func (d *Status) addSites(t Tree, waits func(Member) bool) {
 		}
 		d.Unhealthy = append(d.Unhealthy, item)
 	}
-	slices.SortStableFunc(d.Unhealthy, func(a, b StatusItem) int { return cmp.Compare(len(b.About), len(a.About)) })
+	slices.SortStableFunc(d.Unhealthy, func(a, b statusItem) int { return cmp.Compare(len(b.About), len(a.About)) })
 	if cutOff != nil {
-		d.Unhealthy = append(d.Unhealthy, StatusItem{[]string{cutOff.Group}, "not attached to a parent", "fanoutctl doctor"})
+		d.Unhealthy = append(d.Unhealthy, statusItem{[]string{cutOff.Group}, "not attached to a parent", "fanoutctl doctor"})
 	}
 }
 
@@ -202,12 +202,12 @@ func (d Status) Text(s Style) string {
 	if !d.WholeFabric {
 		b.WriteString("Rollouts and conflicts are left out: only headquarters' status has them.\n")
 	}
-	section := func(title string, items []StatusItem) {
+	section := func(title string, items []statusItem) {
 		if len(items) > 0 {
 			b.WriteString("\n" + s.paint(bold, title) + "\n")
 		}
 		if n := len(items) - statusShown; n > 1 {
-			more := StatusItem{[]string{fmt.Sprintf("and %d more", n)}, "", d.command("status") + " -o yaml"}
+			more := statusItem{[]string{fmt.Sprintf("and %d more", n)}, "", d.command("status") + " -o yaml"}
 			items = append(items[:statusShown:statusShown], more)
 		}
 		for _, item := range items {
@@ -219,7 +219,7 @@ func (d Status) Text(s Style) string {
 	section("Unhealthy", d.Unhealthy)
 	section("Rollouts", d.Rollouts)
 	if d.BytesLeft > 0 {
-		section("Backlog", []StatusItem{{[]string{Plural(d.SitesFetching, "site")}, Bytes(d.BytesLeft) + " left", d.command("links")}})
+		section("Backlog", []statusItem{{[]string{Plural(d.SitesFetching, "site")}, Bytes(d.BytesLeft) + " left", d.command("links")}})
 	}
 	return b.String()
 }

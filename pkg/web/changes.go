@@ -146,33 +146,3 @@ func (r *Reader) changes() Changes {
 	}
 	return onlySteering{r.Steering}
 }
-
-// onlySteering is the Changes of a reader who has at most a Steering.
-type onlySteering struct{ steering Steering }
-
-// request returns the request of a change, or nil if Steering can't make it.
-func (s onlySteering) request(c Change) *adminv1.SteerRolloutRequest {
-	if req, ok := c.Request.(*adminv1.SteerRolloutRequest); ok && s.steering != nil && req.GetGroup() == "" {
-		return req
-	}
-	return nil
-}
-
-func (s onlySteering) Allowed(ctx context.Context, changes []Change) []Change {
-	return slices.DeleteFunc(changes, func(c Change) bool {
-		req := s.request(c)
-		return req.GetId() == "" || !slices.Contains(s.steering.Verbs(ctx, req.GetId()), c.Verb)
-	})
-}
-
-func (s onlySteering) Make(ctx context.Context, c Change) error {
-	req := s.request(c)
-	if req == nil {
-		return errNoAction
-	}
-	resp, err := s.steering.Steer(ctx, req.GetId(), c.Verb)
-	if err == nil {
-		proto.Merge(c.Response, resp)
-	}
-	return err
-}

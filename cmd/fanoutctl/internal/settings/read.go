@@ -14,8 +14,11 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/internal/rules/budget"
+	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
@@ -65,43 +68,59 @@ func (r *Reader) Add(name string, data []byte) error {
 	return errors.Join(errs...)
 }
 
-func (r *Reader) add(file string, doc document) (err error) {
+// Parse adds the documents of a file that has only one kind. It returns the name of the last, which Access has none of.
+func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) {
 	var warnings []plan.Warning
-	where, name := fmt.Sprintf("%s:%d", file, doc.line), ""
-	switch text := doc.inPlace(); doc.kind {
+	switch kind {
 	case KindGroup:
 		g, err := plan.ParseGroup(file, text)
-		if err != nil {
-			return err
-		}
-		r.Groups, name = append(r.Groups, g), g.GetName()
+		r.Groups = append(r.Groups, g)
+		return g.GetName(), err
 	case KindBudget:
-		list, w, err := plan.ParseBudgets(file, text, time.LoadLocation, budget.ParseRate)
-		if err != nil {
-			return err
-		}
-		r.Budgets, warnings, name = append(r.Budgets, list...), w, list[0].GetName()
+		var list []*catalogv1.Budget
+		list, warnings, err = plan.ParseBudgets(file, text, time.LoadLocation, budget.ParseRate)
+		r.Budgets, name = append(r.Budgets, list...), lastName(list)
 	case KindPolicy:
-		list, w, err := plan.ParsePolicies(file, text)
-		if err != nil {
-			return err
-		}
-		r.Policies, warnings, name = append(r.Policies, list...), w, list[0].GetName()
+		var list []*catalogv1.Policy
+		list, warnings, err = plan.ParsePolicies(file, text)
+		r.Policies, name = append(r.Policies, list...), lastName(list)
 	case KindPlan:
 		p, err := plan.Parse(file, text, time.LoadLocation)
 		if err != nil {
-			return err
+			return "", err
 		}
-		r.Plans, name = append(r.Plans, Plan{Name: p.Name, File: file, Text: doc.body()}), p.Name
+		r.Plans, name = append(r.Plans, Plan{Name: p.Name, File: file, Text: text}), p.Name
 	case KindAccess:
-		if r.Access, err = plan.ParseAccess(file, text); err != nil {
-			return err
+		if r.Access, err = plan.ParseAccess(file, text); err == nil && access.Open(r.Access) {
+			warnings = []plan.Warning{{Text: "the file has no bindings. With it, everybody with a user certificate may operate, " +
+				"publish and approve, and only you may administer."}}
 		}
-	case "Release":
+	}
+	r.Warnings = append(r.Warnings, warnings...)
+	return name, err
+}
+
+func lastName[T interface{ GetName() string }](list []T) (name string) {
+	for _, one := range list {
+		name = one.GetName()
+	}
+	return name
+}
+
+func (r *Reader) add(file string, doc document) error {
+	where := fmt.Sprintf("%s:%d", file, doc.line)
+	if doc.kind == "Release" {
 		return fmt.Errorf("%s: a Release starts a rollout, so it is no setting; keep it elsewhere, and use it with "+
 			"fanoutctl release apply -f", where)
-	default:
+	} else if !slices.Contains(Kinds, doc.kind) {
 		return fmt.Errorf("%s: kind %.40q is not one of %s; correct it, or move the file", where, doc.kind, strings.Join(Kinds, ", "))
+	}
+	name, err := r.Parse(doc.kind, file, doc.inPlace())
+	if err != nil {
+		return err
+	}
+	if doc.kind == KindPlan { // headquarters stores its text
+		r.Plans[len(r.Plans)-1].Text = doc.body()
 	}
 	key := strings.TrimSpace(doc.kind + " " + name)
 	if first, twice := r.seen[key]; twice && name == "" {
@@ -112,7 +131,7 @@ func (r *Reader) add(file string, doc document) (err error) {
 	if r.seen == nil {
 		r.seen = map[string]string{}
 	}
-	r.seen[key], r.Warnings = where, append(r.Warnings, warnings...)
+	r.seen[key] = where
 	return nil
 }
 

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"strings"
-	"time"
 
 	"go.yaml.in/yaml/v3"
 
@@ -94,13 +93,13 @@ func schedule(periods []*catalogv1.RatePeriod) (list oneLine) {
 			To   string `yaml:"to,omitempty"`
 			Rate string `yaml:"rate"`
 		}
-		if days := dayRanges(p.GetDays()); len(days) > 1 {
+		if days := budget.FormatDays(p.GetDays()); len(days) > 1 {
 			period.Days = days
 		} else if len(days) == 1 && days[0] != "Mon-Sun" {
 			period.Days = days[0]
 		}
-		if clock := func(m uint32) string { return fmt.Sprintf("%02d:%02d", m/60, m%60) }; p.GetFrom() > 0 || p.GetTo() != 24*60 {
-			period.From, period.To = clock(p.GetFrom()), clock(p.GetTo())
+		if p.GetFrom() > 0 || p.GetTo() != 24*60 {
+			period.From, period.To = budget.FormatMinute(p.GetFrom()), budget.FormatMinute(p.GetTo())
 		}
 		period.Rate = budget.FormatRate(p.GetRate())
 		if rate, err := budget.ParseRate(period.Rate); err != nil || rate != p.GetRate() { // it was rounded
@@ -109,24 +108,6 @@ func schedule(periods []*catalogv1.RatePeriod) (list oneLine) {
 		list = append(list, period)
 	}
 	return list
-}
-
-// dayRanges returns the days whose bits are set, from Monday on. Bit 0 is Sunday.
-func dayRanges(bits uint32) (ranges []string) {
-	has := func(day int) bool { return day <= 7 && bits>>(day%7)&1 == 1 }
-	name := func(day int) string { return time.Weekday(day % 7).String()[:3] }
-	for day := 1; day <= 7; day++ {
-		first := day
-		for has(day) && has(day+1) {
-			day++
-		}
-		if day > first {
-			ranges = append(ranges, name(first)+"-"+name(day))
-		} else if has(day) {
-			ranges = append(ranges, name(day))
-		}
-	}
-	return ranges
 }
 
 func policySpec(p *catalogv1.Policy) any {

@@ -79,7 +79,7 @@ func (s *Server) previewGroupConfigs(ctx context.Context, all *catalogv1.GroupCo
 	resp.Warnings = append(resp.Warnings, faults.FabricOf(snap, base.Config.Group).GroupConfigs(all)...)
 	effects, skipped := desired.Effects(snap, all, func(r *catalogv1.Record) (blobs []*catalogv1.Descriptor) {
 		for _, t := range catalog.Content(r) {
-			blobs = append(blobs, s.StatusHandlers.Content.Blobs(ctx, r.GetRepository(), t.Descriptor)...)
+			blobs = append(blobs, s.StatusHandlers.Content.Survey(ctx, r.GetRepository(), t.Descriptor).Blobs...)
 		}
 		return blobs
 	})

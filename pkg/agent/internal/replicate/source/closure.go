@@ -159,28 +159,21 @@ func (l *Local) closureWith(
 	return l.closureFor(ctx, registry.PlatformSelector{}, root, get)
 }
 
-func (l *Local) manifestsOf(repo string) registry.GetFunc {
-	return func(ctx context.Context, digest string) (registry.Manifest, error) {
+// Survey returns everything under a root; nothing if the manifests are not here.
+func (l *Local) Survey(ctx context.Context, repo string, root *catalogv1.Descriptor) registry.Closure {
+	c, err := registry.PlatformSelector{}.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
 		m, err := l.ReadManifest(ctx, repo, digest)
 		return registry.Manifest(m), err
-	}
-}
-
-// Blobs returns the blobs under a root; none if the manifests are not here.
-func (l *Local) Blobs(ctx context.Context, repo string, root *catalogv1.Descriptor) []*catalogv1.Descriptor {
-	c, err := registry.PlatformSelector{}.Survey(ctx, l.manifestsOf(repo), root)
+	}, root)
 	if err != nil {
-		return nil
+		return registry.Closure{}
 	}
-	return c.Blobs
+	return c
 }
 
 // ContentSize returns the size of everything under a root, and of its largest blob; 0 if the manifests are not here.
 func (l *Local) ContentSize(ctx context.Context, repo string, root *catalogv1.Descriptor) (bytes, largest int64) {
-	c, err := registry.PlatformSelector{}.Survey(ctx, l.manifestsOf(repo), root)
-	if err != nil {
-		return 0, 0
-	}
+	c := l.Survey(ctx, repo, root)
 	for _, b := range c.Blobs {
 		largest = max(largest, b.GetSize())
 	}

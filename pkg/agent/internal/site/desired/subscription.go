@@ -85,7 +85,7 @@ type keepChange struct {
 	group         string
 	before, after *catalog.Newest
 	follows       func(repository string) bool // nil: the group follows all that the catalog has
-	central       bool                         // see Loss
+	central       bool                         // headquarters has made the change
 	// blind means that the catalog lacks the tags that a wider filter adds. Any of them may replace a live release.
 	blind bool
 }
