@@ -67,7 +67,7 @@ func TestGroupConfigs(t *testing.T) {
 		must(t, says(hq.applyGroups(false, "{groups: [hq/gd/sz], displayName: 深圳}",
 			"{groups: ['hq/*/*'], labels: {tier: city}, subscribe: {keep: 1}, drift: {deleted: report}}", below),
 			"Group g2: shpo/** matches no repository", "Group g1: these groups override subscribe.keep in their own configuration: hq/gd/gz",
-			"hq/gd/sz will:\n  remove 2 tags\n  stop following 1 tag"))
+			"hq/gd/sz will:\n  remove up to 2 tags\n  stop following 1 tag"))
 		sz.loses("shop/web:1", "shop/web:2")
 		hq.describes("hq/gd/sz", "Display name: 深圳", "State: synced", "labels.tier city Group g1", "labels.zone south Group g2",
 			"subscribe.keep 1 Group g1", "drift.changed repair default", "Labels: tier=city, zone=south")
@@ -117,11 +117,25 @@ func TestGroupConfigsThatRemoveMuch(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		away.stop()
 		const spec = "{groups: ['hq/*'], subscribe: {keep: 2}}"
-		must(t, says(hq.applyGroups(false, spec), "hq/a, hq/away will each:\n  remove 10 tags\n  But the changed subscription waits"))
+		must(t, says(hq.applyGroups(false, spec), "hq/a, hq/away will each:\n  remove up to 10 tags\n  But the changed subscription waits"))
 		hq.treeSays("a", "degraded", "would remove 10 tags")
 		a.restartWith("", "")
 		time.Sleep(3 * time.Minute)
 		a.shows("shop/web:0", digests["shop/web:0"])
+
+		// The repositories wait, too. So a mistake in them hides nothing that its correction would then remove.
+		must(t, says(hq.applyGroups(false, "{groups: ['hq/*'], subscribe: {keep: 2, repositories: ['shpo/**'], exclude: [shop], "+
+			"tags: {exclude: ['v.*']}}}"), "shop matches no repository", "v.* is read as a pattern"))
+		time.Sleep(3 * time.Minute)
+		hq.applyGroups(false, spec)
+		time.Sleep(3 * time.Minute)
+		a.shows("shop/web:0", digests["shop/web:0"])
+
+		// A group waits also if its own file hands the key over.
+		resubscribe("{keep: 50}", a)
+		hq.treeSays("a", "synced")
+		resubscribe("{}", a)
+		hq.treeSays("a", "degraded", "would remove 10 tags")
 
 		hq.applyGroups(true, spec)
 		away.start()

@@ -60,7 +60,11 @@ func (c *demandCache) get(parts []any, union func() (*catalogv1.Scope, bool)) (*
 type demands map[string]*catalogv1.Scope
 
 func (n *Node) demands(snap *catalog.Snapshot) demands {
-	own := subscriptionOf(cmp.Or(n.allSettings(snap), snap.Settings()))
+	settings := n.allSettings(snap)
+	if settings == nil || groupconfig.Involved(settings, snap.Settings()) { // a change from headquarters may wait
+		settings = cmp.Or(snap.Settings(), settings)
+	}
+	own := subscriptionOf(settings)
 	if own.GetKeep() > 0 || own.GetTags() != nil {
 		// The limit of tags applies to the group's own registries. The groups below may want more.
 		own = &catalogv1.Subscription{Repositories: own.Repositories, Exclude: own.Exclude}

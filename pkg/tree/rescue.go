@@ -119,9 +119,12 @@ func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts [
 		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{
 			SetBudgets: &catalogv1.SetBudgets{Budgets: budgets}}})
 	}
-	if configs := saved.Access().GetGroupConfigs(); len(configs) > 0 {
-		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetGroupConfigs{
-			SetGroupConfigs: &catalogv1.SetGroupConfigs{Configs: configs}}})
+	if configs := saved.GroupConfigs().GetConfigs(); len(configs) > 0 { // without the approval, since groups have changed since
+		change, err := catalog.GroupConfigsChange(&catalogv1.GroupConfigs{Configs: configs})
+		if err != nil {
+			return nil, err
+		}
+		parts = append(parts, change)
 	}
 	for _, p := range saved.Plans() {
 		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetPlan{

@@ -53,7 +53,7 @@ func (e groupEffect) text(will string) string {
 		text += "  fetch " + phrase.Count(e.Fetched, "tag") + "\n"
 	}
 	if e.Removed > 0 {
-		text += "  remove " + phrase.Count(e.Removed, "tag") + "\n"
+		text += "  remove up to " + phrase.Count(e.Removed, "tag") + "\n"
 	}
 	if e.Left > 0 {
 		text += "  stop following " + phrase.Count(e.Left, "tag") + ", and keep what the registry has\n"

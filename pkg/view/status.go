@@ -106,7 +106,8 @@ func (d *Status) decide(name, summary, command string) {
 // addDecisions adds what a person must decide or set at a site. It returns the site's other warnings.
 func (d *Status) addDecisions(group string, m Member) []string {
 	if m.ExactCause == causeSubscription {
-		d.decide(group, "the changed subscription waits for approval", "fanoutctl deletions list --group "+group)
+		d.decide(group, "the changed subscription waits for approval; apply --allow-removals gives that for Group documents",
+			"fanoutctl deletions list --group "+group)
 	}
 	if m.Faults != "" {
 		d.decide(m.Site, "the settings have faults", "fanoutctl tree "+group)

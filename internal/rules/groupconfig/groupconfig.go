@@ -138,18 +138,26 @@ func Configured(active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 	return with(active, active.GetOwn())
 }
 
-// Hold returns the wanted settings with the active subscribe.keep and subscribe.tags.
+// Hold returns the settings while a change of subscribe.keep or subscribe.tags waits. If headquarters has made it, the
+// repositories wait, too. Otherwise the group would fetch all tags of new ones, and lose sight of those that leave.
 func Hold(wanted, active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
-	s, own, was := proto.CloneOf(wanted), proto.CloneOf(Own(wanted)), Own(active)
+	s := proto.CloneOf(wanted)
+	if ByHeadquarters(wanted, active) {
+		s.Subscribe = active.GetSubscribe()
+		return withOwn(s, Own(wanted))
+	}
 	s.Subscribe.Keep, s.Subscribe.Tags = active.GetSubscribe().GetKeep(), active.GetSubscribe().GetTags()
-	own.Keep, own.Tags = was.Keep, was.Tags
-	return withOwn(s, own)
+	return s
 }
 
-// ByHeadquarters reports whether a change of subscribe.keep or subscribe.tags is none of the configuration.
+// Involved reports whether headquarters sets a key of the wanted or the active settings.
+func Involved(wanted, active *catalogv1.GroupSettings) bool { return wanted.GetOwn() != nil || active.GetOwn() != nil }
+
+// ByHeadquarters reports whether no new value of subscribe.keep or subscribe.tags is one of the configuration.
 func ByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
-	own, was := Own(wanted), Own(active)
-	return own.GetKeep() == was.GetKeep() && proto.Equal(own.GetTags(), was.GetTags())
+	own, was := Own(wanted), active.GetSubscribe()
+	return Involved(wanted, active) && (own.Keep == nil || own.GetKeep() == was.GetKeep()) &&
+		(own.Tags == nil || proto.Equal(own.Tags, was.GetTags()))
 }
 
 // DisplayNames returns the display names by the paths of their groups.

@@ -7,6 +7,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/names/tagfilter"
 	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/phrase"
@@ -19,7 +20,20 @@ func (f Fabric) GroupConfigs(all *catalogv1.GroupConfigs) []string {
 	for _, c := range all.GetConfigs() {
 		owner := "Group " + c.GetName()
 		w.each(owner, c.GetGroups(), func(one string) string { return f.noGroup(one, nil, nil) })
-		w.each(owner, c.GetValues().GetRepositories().GetPatterns(), func(one string) string { return f.noRepository(one, nil) })
+		v := c.GetValues()
+		w.each(owner, slices.Concat(v.GetRepositories().GetPatterns(), v.GetExclude().GetPatterns()), func(one string) string {
+			return f.noRepository(one, nil)
+		})
+		tags := slices.Concat(v.GetTags().GetInclude(), v.GetTags().GetExclude())
+		for _, rule := range v.GetTags().GetRules() {
+			tags = slices.Concat(tags, rule.GetInclude(), rule.GetExclude())
+		}
+		w.each(owner, slices.DeleteFunc(tags, tagfilter.IsRange), func(one string) string {
+			if pattern.LooksLikeRegexp(one) {
+				return "is read as a pattern of tags"
+			}
+			return ""
+		})
 	}
 	groups := map[string][]string{} // by the start of their warning
 	note := func(group, format string, args ...any) {
