@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -50,7 +51,13 @@ func TestSettingsAndStatus(t *testing.T) {
 	const example, nothing = "apply -f ../deploy/fabric", "Nothing to change"
 
 	soon("admin", "status", 3, "4 of 4 sites healthy", "no roles apply")
-	soon("admin", example+" --dry-run", 0, "Budget offices would be created", "+     - {days: Mon-Fri")
+	eventually(t, "the budget selects the city by the label that it gets", func() error {
+		out, err := try("admin", example+" --dry-run", 0, "Budget offices would be created", "+     - {days: Mon-Fri")
+		if err == nil && strings.Contains(out, "Warning: budget offices") {
+			err = errors.New(out)
+		}
+		return err
+	})
 	soon("ci", example, 1, "would no longer be an admin") // the last kind is refused, so none is changed
 	soon("admin", "get", 0, "No settings")
 	soon("admin", example, 0, "Plan south-first created", "Access access created")

@@ -14,7 +14,7 @@ apiVersion: fanout/v1
 kind: Budget
 metadata: {name: offices}
 spec:
-  groups: ['hq/*/*']
+  selector: {matchLabels: {tier: city}}
   timezone: Asia/Shanghai
   urgentExceeds: true
   link:

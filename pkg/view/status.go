@@ -106,7 +106,7 @@ func (d *Status) decide(name, summary, command string) {
 // addDecisions adds what a person must decide or set at a site. It returns the site's other warnings.
 func (d *Status) addDecisions(group string, m Member) []string {
 	if m.ExactCause == causeSubscription {
-		d.decide(group, "the changed subscription waits for approval; apply --allow-removals gives that for Group documents",
+		d.decide(group, "the changed subscription waits for approval, which apply --allow-removals gives to Group documents",
 			"fanoutctl deletions list --group "+group)
 	}
 	if m.Faults != "" {

@@ -43,7 +43,7 @@ Waiting for a person
   app:1: two pushes to the same tag conflict
     $ fanoutctl conflicts
   hq/p0/c0, hq/p0/c1, hq/p0/c2 and 267 more: the changed subscription waits for
-    approval
+    approval, which apply --allow-removals gives to Group documents
     $ fanoutctl deletions list --group hq/p0/c0
 
 Unhealthy

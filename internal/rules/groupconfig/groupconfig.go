@@ -151,13 +151,28 @@ func Hold(wanted, active *catalogv1.GroupSettings) *catalogv1.GroupSettings {
 }
 
 // Involved reports whether headquarters sets a key of the wanted or the active settings.
-func Involved(wanted, active *catalogv1.GroupSettings) bool { return wanted.GetOwn() != nil || active.GetOwn() != nil }
+func Involved(wanted, active *catalogv1.GroupSettings) bool {
+	return wanted.GetOwn() != nil || active.GetOwn() != nil
+}
 
 // ByHeadquarters reports whether no new value of subscribe.keep or subscribe.tags is one of the configuration.
 func ByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
 	own, was := Own(wanted), active.GetSubscribe()
 	return Involved(wanted, active) && (own.Keep == nil || own.GetKeep() == was.GetKeep()) &&
 		(own.Tags == nil || proto.Equal(own.Tags, was.GetTags()))
+}
+
+// Labels returns the labels of a group and of those below it, by path: as they would be under some documents, or as
+// they are if next is nil.
+func Labels(snap *catalog.Snapshot, own string, next *catalogv1.GroupConfigs) map[string]map[string]string {
+	labels := map[string]map[string]string{}
+	top := &catalogv1.Group{Path: own, Labels: snap.Settings().GetLabels(), Own: Own(snap.Settings())}
+	for _, g := range slices.AppendSeq([]*catalogv1.Group{top}, snap.Groups()) {
+		if labels[g.GetPath()] = g.GetLabels(); next != nil && g.GetOwn() != nil {
+			labels[g.GetPath()] = Resolve(g.GetOwn(), next, g.GetPath()).GetLabels()
+		}
+	}
+	return labels
 }
 
 // DisplayNames returns the display names by the paths of their groups.

@@ -23,7 +23,7 @@ func (s *Server) checkSettings(ctx context.Context, req *adminv1.CheckSettingsRe
 		s.previewGroupConfigs(ctx, req.GetGroups().GetConfigs(), resp)
 	}
 	if req.GetBudgets() != nil {
-		r, err := s.LinkHandlers.Commands.Check(req.GetBudgets())
+		r, err := s.LinkHandlers.Commands.Check(req.GetBudgets(), req.GetGroups().GetConfigs())
 		if err != nil {
 			return nil, err
 		}
@@ -35,7 +35,7 @@ func (s *Server) checkSettings(ctx context.Context, req *adminv1.CheckSettingsRe
 		}
 	}
 	for _, one := range req.GetPlans() {
-		r, _, err := s.RolloutHandlers.Planner.CheckPlan(one)
+		r, _, err := s.RolloutHandlers.Planner.CheckPlan(one, req.GetGroups().GetConfigs())
 		if err != nil {
 			return nil, err
 		}

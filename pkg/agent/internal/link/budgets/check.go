@@ -9,9 +9,9 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/internal/rules/budget"
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
-	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 const (
@@ -63,11 +63,12 @@ func hides(earlier, later *catalogv1.Budget) bool {
 
 // warnings describes the budgets and their parts that limit none of the groups that exist now, and the sites that may
 // not keep theirs.
-func (c *Commands) warnings(all []*catalogv1.Budget) []string {
+func (c *Commands) warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfigs) []string {
 	snap := c.Node.Catalog()
-	out := faults.FabricOf(snap, c.Config.Group).Budgets(all)
+	labels := groupconfig.Labels(snap, c.Config.Group, next)
+	out := faults.FabricOf(snap, c.Config.Group).WithLabels(labels).Budgets(all)
 	applies, limited := map[string]bool{}, map[string]bool{} // by budget, and by group
-	for group, labels := range labelsOf(snap, c.Config.Group) {
+	for group, labels := range labels {
 		first := budget.For(all, group, labels)
 		limited[group] = len(first.GetChildren()) > 0 || len(first.GetLink()) > 0 && group != c.Config.Group
 		applies[first.GetName()] = applies[first.GetName()] || limited[group]
@@ -89,13 +90,4 @@ func (c *Commands) warnings(all []*catalogv1.Budget) []string {
 			"headquarters: "+phrase.List(others, maxListed))
 	}
 	return out
-}
-
-// labelsOf returns the labels of a group and of those below it, by path.
-func labelsOf(snap *catalog.Snapshot, own string) map[string]map[string]string {
-	labels := map[string]map[string]string{own: snap.Settings().GetLabels()}
-	for g := range snap.Groups() {
-		labels[g.GetPath()] = g.GetLabels()
-	}
-	return labels
 }

@@ -43,7 +43,7 @@ func (c *Commands) Set(
 	}
 	defer c.setting.Unlock()
 	c.Node.WaitForLevel(ctx, catalog.LifecycleLevel) // else the change is refused with the reason
-	resp, err := c.Check(req)
+	resp, err := c.Check(req, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -59,8 +59,8 @@ func (c *Commands) Set(
 	return resp, nil
 }
 
-// Check returns what Set would, and changes nothing.
-func (c *Commands) Check(req *adminv1.SetBudgetsRequest) (*adminv1.SetBudgetsResponse, error) {
+// Check returns what Set would, and changes nothing. next are the settings of groups that come with it, or nil.
+func (c *Commands) Check(req *adminv1.SetBudgetsRequest, next *catalogv1.GroupConfigs) (*adminv1.SetBudgetsResponse, error) {
 	all, err := merge(c.Node.Catalog().Budgets(), req)
 	if err != nil {
 		return nil, err
@@ -68,7 +68,7 @@ func (c *Commands) Check(req *adminv1.SetBudgetsRequest) (*adminv1.SetBudgetsRes
 	if err := check(all, req.GetBudgets(), c.Config.Group); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	return &adminv1.SetBudgetsResponse{Budgets: all, Warnings: c.warnings(all)}, nil
+	return &adminv1.SetBudgetsResponse{Budgets: all, Warnings: c.warnings(all, next)}, nil
 }
 
 // merge returns the budgets after a request.

@@ -12,6 +12,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
@@ -23,7 +24,7 @@ func (pl *Planner) SetPlan(
 	ctx context.Context, req *adminv1.SetPlanRequest, user string,
 ) (*adminv1.SetPlanResponse, error) {
 	pl.Node.WaitForLevel(ctx, catalog.PlanLevel) // else the change is refused with the reason
-	resp, changes, err := pl.CheckPlan(req)
+	resp, changes, err := pl.CheckPlan(req, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -44,8 +45,11 @@ func (pl *Planner) SetPlan(
 	return resp, nil
 }
 
-// CheckPlan returns the warnings and the changes for a request, and changes nothing.
-func (pl *Planner) CheckPlan(req *adminv1.SetPlanRequest) (*adminv1.SetPlanResponse, []*catalogv1.SetPlan, error) {
+// CheckPlan returns the warnings and the changes for a request, and changes nothing. next are the settings of groups
+// that come with it, or nil.
+func (pl *Planner) CheckPlan(
+	req *adminv1.SetPlanRequest, next *catalogv1.GroupConfigs,
+) (*adminv1.SetPlanResponse, []*catalogv1.SetPlan, error) {
 	resp := &adminv1.SetPlanResponse{}
 	var changes []*catalogv1.SetPlan
 	if len(req.GetFile()) > 0 {
@@ -53,7 +57,14 @@ func (pl *Planner) CheckPlan(req *adminv1.SetPlanRequest) (*adminv1.SetPlanRespo
 		if err != nil {
 			return nil, nil, status.Error(codes.InvalidArgument, err.Error())
 		}
-		resolved, warnings, err := plan.Resolve(p, pl.groups(pl.Node.Health()))
+		groups := pl.groups(pl.Node.Health())
+		if next != nil {
+			labels := groupconfig.Labels(pl.Node.Catalog(), pl.Config.Group, next)
+			for i, g := range groups {
+				groups[i].Labels = labels[g.Path]
+			}
+		}
+		resolved, warnings, err := plan.Resolve(p, groups)
 		if err == nil {
 			err = rollout.AllowedChecks(pl.Config.Rollouts.Checks, pl.Node.Catalog().Level(), resolved)
 		}

@@ -41,6 +41,14 @@ func FabricOf(snap *catalog.Snapshot, headquarters string) Fabric {
 	return f
 }
 
+// WithLabels gives the groups other labels, by their paths.
+func (f Fabric) WithLabels(labels map[string]map[string]string) Fabric {
+	for i, g := range f.groups {
+		f.groups[i].Labels = labels[g.Path]
+	}
+	return f
+}
+
 // warnings collects at most maxWarnings texts.
 type warnings []string
 
