@@ -129,6 +129,8 @@ func isNews(p *treev1.PendingRef, told toldRef) bool {
 		return true
 	case told.GetAttempts() == 0 || !isTried(p) || !isTried(told.PendingRef):
 		return p.GetState() != told.GetState() || p.GetReason() != told.GetReason()
+	case p.GetState() == refs.Failed && told.GetState() == refs.Delivering: // the last update was made during an attempt
+		return true
 	}
 	return p.GetState() == refs.Failed && p.GetAttempts() > told.GetAttempts() && told.GetAttempts() < told.watchedUntil
 }

@@ -38,7 +38,8 @@ func all(n int, p *treev1.PendingRef) changes {
 	return pending
 }
 
-// retrying fails at every other second, and is tried again in between.
+// retrying fails at every other second, and is tried again in between. So half of all updates meet an attempt, whose
+// end is then one more change.
 func retrying(second int) *treev1.PendingRef {
 	return &treev1.PendingRef{Revision: 1, State: []string{"failed", "delivering"}[second%2],
 		Attempts: uint32(1 + second/2), Reason: strings.Repeat("x", 300) + fmt.Sprint(second)}
@@ -53,14 +54,14 @@ func TestDetails(t *testing.T) {
 		least, most int // changes
 	}{
 		"one ref that fails is exact":     {1, time.Minute, false, retrying, 60, 60},
-		"but not for hours":               {1, time.Hour, false, retrying, 100, 200},
-		"many are updated in ten minutes": {300, 11 * time.Minute, false, retrying, 3, 3},
+		"but not for hours":               {1, time.Hour, false, retrying, 200, 250},
+		"many are updated in ten minutes": {300, 11 * time.Minute, false, retrying, 5, 5},
 		"a rollout sees its failures":     {300, time.Minute, true, retrying, 2 + watchedFailures, 2 + watchedFailures},
 		"another cause is news": {300, time.Minute, false, func(second int) *treev1.PendingRef {
 			p := retrying(second)
 			p.Trouble = &treev1.Trouble{Cause: fmt.Sprint(second / 10)}
 			return p
-		}, 7, 7},
+		}, 8, 8},
 		"one transfer is current": {1, 30 * time.Second, false, transferring, 30, 30},
 		"many in ten seconds":     {300, time.Minute, false, transferring, 7, 8},
 		"a stopped one is quiet":  {30, time.Hour, false, func(int) *treev1.PendingRef { return stopped }, 1, 1},
@@ -93,4 +94,18 @@ func TestSteadyDisk(t *testing.T) {
 			t.Errorf("%d are free, and %d are reported; want %d", step[0], told.GetFree(), step[1])
 		}
 	}
+}
+
+// An update may be made during an attempt. The end of that attempt does not wait for the next update.
+func TestDetails_AttemptEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := &details{watched: func(*treev1.PendingRef) bool { return false }}
+		everySecond(d, 300, time.Minute, retrying)
+		if _, last := everySecond(d, 300, 11*time.Minute, func(int) *treev1.PendingRef { return retrying(101) }); last.GetState() != "delivering" {
+			t.Fatalf("during a long attempt: %v", last)
+		}
+		if _, last := everySecond(d, 300, time.Second, func(int) *treev1.PendingRef { return retrying(102) }); last.GetState() != "failed" {
+			t.Errorf("after it: %v", last)
+		}
+	})
 }
