@@ -425,7 +425,7 @@ const zh = [
   ["the registry was not checked", "尚未检查镜像仓库"],
   ["the catalog here is older than the content of this site", "本地的镜像目录落后于该站点的实际内容"],
   ["subscribe.tags of %s does not select the tag %s", "{0} 的 subscribe.tags 未选中标签 {1}"],
-  ["change subscribe.tags in the Group document for %s, or in the configuration of its agents if that sets it", "请在 {0} 的 Group 文档中修改 subscribe.tags；若其 Agent 的配置文件设置了该项，则在配置文件中修改"],
+  ["change subscribe.tags in the Group document for %s, or, if the configuration of its agents sets it, change that and restart them", "请在 {0} 的 Group 文档中修改 subscribe.tags；若其 Agent 的配置文件设置了该项，则修改配置文件并重启 Agent"],
   ["%s does not keep the image that this tag signs", "{0} 不保留此标签所签名的镜像"],
   ["pin the image, or change subscribe.keep or subscribe.tags of %s", "请固定该镜像，或修改 {0} 的 subscribe.keep 或 subscribe.tags"],
   ["subscribe.tags is set, but the agent of %s is too old for it, so the group may get all tags; upgrade that agent", "已设置 subscribe.tags，但 {0} 的 Agent 版本过旧，该分组可能收到所有标签；请升级该 Agent"],

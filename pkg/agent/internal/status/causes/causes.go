@@ -326,7 +326,7 @@ var All = []Cause{
 		"push {ref} again at headquarters"},
 	{"not-in-scope", of(transfer.ErrDenied),
 		"the group above does not provide it to this group",
-		"add {repository} to subscribe.repositories in the Group document for {parent}, or in the configuration of its agents if that sets it"},
+		"add {repository} to subscribe.repositories in the Group document for {parent}, or, if the configuration of its agents sets it, change that and restart them"},
 	{"sources-unreachable", either(
 		of(transfer.ErrUnavailable), of(transfer.ErrStalled), of(transfer.ErrTruncated), of(transfer.ErrProtocol)),
 		"no source can provide the content now",

@@ -38,7 +38,7 @@ func (x *Explainer) ExplainDrift(ref catalog.Ref, shown string) *treev1.Trouble 
 		what = "deleted"
 	}
 	return New(causeDrift, "the tag was "+what+" there, and drift is set to report",
-		"set drift to repair in the Group document for "+x.Config.Group+", or in the configuration of its agents if that sets it")
+		"set drift to repair in the Group document for "+x.Config.Group+", or, if the configuration of its agents sets it, change that and restart them")
 }
 
 // Expired explains why a site need not have a tag. everywhere is false if only its own registry has deleted the tag.
@@ -100,7 +100,7 @@ func IsShadow(t *treev1.Trouble) bool { return t.GetExactCause() == causeShadow 
 // DifferenceAccepted explains a change in a registry that the settings accept.
 func DifferenceAccepted() *treev1.Trouble {
 	return New(CauseAccepted, "the tag was changed there, and drift is set to accept",
-		"set drift to repair in the Group document for the group, or in the configuration of its agents if that sets it")
+		"set drift to repair in the Group document for the group, or, if the configuration of its agents sets it, change that and restart them")
 }
 
 // SignatureHeld explains a signature that a registry has collected with its image.

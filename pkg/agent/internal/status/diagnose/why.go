@@ -229,7 +229,7 @@ func (w *Why) whyNotKept(group string, ref catalog.Ref) *treev1.Trouble {
 	switch {
 	case !w.Desired.SelectedAt(group, ref):
 		return causes.New(causes.CauseUnsubscribed, fmt.Sprintf("subscribe.tags of %s does not select the tag %s", group, ref.Tag),
-			fmt.Sprintf("change subscribe.tags in the Group document for %s, or in the configuration of its agents if that sets it", group))
+			fmt.Sprintf("change subscribe.tags in the Group document for %s, or, if the configuration of its agents sets it, change that and restart them", group))
 	case catalog.SignedDigest(ref.Tag) != "":
 		return causes.New(causes.CauseNotKept, fmt.Sprintf("%s does not keep the image that this tag signs", group),
 			fmt.Sprintf("pin the image, or change subscribe.keep or subscribe.tags of %s", group))
@@ -241,7 +241,7 @@ func (w *Why) whyNotKept(group string, ref catalog.Ref) *treev1.Trouble {
 func notKept(group string) *treev1.Trouble {
 	return causes.New(causes.CauseNotKept,
 		group+" keeps only the newest tags of the repository, and this is not one of them",
-		"raise subscribe.keep in the Group document for "+group+", or in the configuration of its agents if that sets it")
+		"raise subscribe.keep in the Group document for "+group+", or, if the configuration of its agents sets it, change that and restart them")
 }
 
 func setPending(h *adminv1.WhyHop, p *treev1.PendingRef) {
@@ -368,8 +368,8 @@ func (w *Why) WhyUnsubscribed(route []*treev1.GroupHealth, ref catalog.Ref) *tre
 		if !w.Overview.InScope(g.GetGroup(), ref.Repository) {
 			return causes.New(causes.CauseUnsubscribed, fmt.Sprintf("%s does not subscribe to %s", g.GetGroup(),
 				ref.Repository),
-				fmt.Sprintf("add %s to subscribe.repositories in the Group document for %s, or in the configuration of its "+
-					"agents if that sets it", ref.Repository, g.GetGroup()))
+				fmt.Sprintf("add %s to subscribe.repositories in the Group document for %s, or, if the configuration of its "+
+					"agents sets it, change that and restart them", ref.Repository, g.GetGroup()))
 		}
 	}
 	return w.whyNotKept(route[len(route)-1].GetGroup(), ref)
