@@ -77,7 +77,10 @@ func (s *Site) Offer(ctx context.Context, req *transferv1.OfferDeltaRequest) (*t
 	}
 	s.noteAsker(req)
 	key := keyOf(req.GetPurpose(), req.GetDelta())
-	if answer := s.known(key); answer != nil && s.inSpool(answer.GetDigest()) {
+	// Nobody fetches a delta that gains nothing. Sites that wait for its layer ask again and again, and that must not cost
+	// the link above.
+	if answer := s.known(key); answer != nil &&
+		(s.inSpool(answer.GetDigest()) || float64(answer.GetSize()) >= layerdelta.Worthwhile*float64(key.TargetSize)) {
 		return answer, nil
 	}
 	if base.Size = s.localSize(ctx, base); base.Size > 0 {
