@@ -1,6 +1,6 @@
 // Package ui serves the web page on this machine, with the rights of the user of fanoutctl.
 //
-// Whoever can use this server acts as that user, so it admits one browser only. The printed address has a secret in
+// Anybody who can use this server acts as that user, so it admits one browser only. The printed address has a secret in
 // its fragment. The page trades that secret, once, for a key, and sends the key with each request to the API.
 //
 // The key is not a cookie, because a browser sends the cookies of 127.0.0.1 to all its ports, and so to every other
