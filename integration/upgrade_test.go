@@ -42,6 +42,7 @@ var storageFormats = []struct {
 	{7, "0585a924d205b692ef1552dc1718b06cb348d1a9", true},
 	{8, "f0f9bd54a67ad0a583057e39f302316455881563", true},
 	{9, "f3cb5cde482e9e48827476bbc3258cb68ddfce79", false},
+	{9, "33054cca9b5379a2097c49ba45a87cc5252962eb", false},
 }
 
 // Files that users of the first release have written.
