@@ -180,7 +180,7 @@ func (e *Registry) Close() error { return errors.Join(e.inside.Close(), e.ln.Clo
 // Run serves until ctx ends, and then lets running requests finish for a few seconds. It returns nil if ctx
 // ended it.
 func (e *Registry) Run(ctx context.Context) error {
-	app, err := e.newApp(ctx)
+	app, err := newApp(ctx, e)
 	if err != nil {
 		e.ln.Close()
 		return err
@@ -262,7 +262,11 @@ func (e *Registry) listener() net.Listener {
 	return tls.NewListener(e.ln, conf)
 }
 
-func (e *Registry) newApp(ctx context.Context) (app *handlers.App, err error) {
+// newApp returns the handler of the distribution registry.
+//
+// It is not a method, because the compiler exports the types in the signatures of all methods. An App has a Redis
+// client, whose generic types would then be compiled again in each package that sees a Registry.
+func newApp(ctx context.Context, e *Registry) (app *handlers.App, err error) {
 	registerHiding()
 	conf := &configuration.Configuration{
 		Storage: configuration.Storage{
