@@ -25,6 +25,8 @@ import (
 // the error.
 type fsm struct {
 	changed notify.Notifier
+	// reconfigured notifies when a change of the servers or their votes was applied.
+	reconfigured notify.Notifier
 	// full receives when enough log was applied for a snapshot.
 	full             chan struct{}
 	broken           chan struct{}        // closed when err is set
@@ -120,6 +122,7 @@ func (f *fsm) fail(err error) error {
 // before index is applied.
 func (f *fsm) StoreConfiguration(index uint64, _ raft.Configuration) {
 	f.configured.Store(index)
+	f.reconfigured.Notify()
 	f.changed.Notify()
 }
 

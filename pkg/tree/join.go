@@ -26,17 +26,22 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 	pauses := n.backoff(3 * n.cfg.Timeouts.Heartbeat)
 	electionTimeout := 4 * (n.cfg.Timeouts.Heartbeat + n.cfg.Timeouts.Election)
 	led := time.Now() // when there was a root last, or may have been
+	reconfigured, stop := n.fsm.reconfigured.Watch()
+	defer stop()
 	for {
 		if site, _ := n.leader(r); site != "" && !n.isNotInConfiguration(r) && !n.Removed() {
 			n.setWaiting("")
-			n.checkOtherGroup(ctx)
 			if err := n.storeServers(); err != nil {
 				n.log.Debug("the list of members was not stored", "error", err)
 			}
+			n.checkOtherGroup(ctx)
 			pauses.reset()
 			led = time.Now()
-			if !pause(ctx, 4*n.cfg.Timeouts.Heartbeat) {
+			select {
+			case <-ctx.Done():
 				return
+			case <-reconfigured: // Repair relies on the stored list, so it must follow at once
+			case <-time.After(4 * n.cfg.Timeouts.Heartbeat):
 			}
 			continue
 		}

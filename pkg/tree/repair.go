@@ -36,6 +36,8 @@ type storedServers struct {
 	Others map[string]string `json:"others,omitempty"` // the raft addresses of the other voters, by site
 	// New is set from the first start until the member has caught up.
 	New bool `json:"new,omitempty"`
+	// Growing is set while a member of the group has no vote yet: it is new, or it replaces a log that it has lost.
+	Growing bool `json:"growing,omitempty"`
 }
 
 // canReplaceLog reports whether the other members or the parent have all that the log had.
@@ -47,6 +49,14 @@ func (s storedServers) canReplaceLog(cfg *Config) bool {
 		return len(cfg.Members) > 2
 	}
 	return len(s.Others) == 0 && !cfg.headquarters()
+}
+
+// mayHaveGrownToThree reports whether a group of two voters may have a third one by now. The other voter and the new one
+// are a majority of three, so they can commit that vote without this member.
+func (s storedServers) mayHaveGrownToThree() bool { return s.Growing && len(s.Others) == 1 }
+
+func (s storedServers) equal(other storedServers) bool {
+	return s.ID == other.ID && s.New == other.New && s.Growing == other.Growing && maps.Equal(s.Others, other.Others)
 }
 
 // readServers returns the zero value if the file is missing or damaged.
@@ -62,7 +72,8 @@ func (n *Node) storeServers() error {
 	n.storing.Lock()
 	defer n.storing.Unlock()
 	was := n.stored.Load()
-	now := storedServers{ID: n.id, Others: was.Others, New: was.New}
+	now := *was
+	now.ID = n.id
 	if n.CaughtUp() {
 		now.Others, now.New = map[string]string{}, false
 		for _, s := range n.Servers() {
@@ -70,13 +81,14 @@ func (n *Node) storeServers() error {
 				now.Others[s.Site] = s.Addr
 			}
 		}
+		now.Growing = len(n.memberSites()) > len(now.Others)+1
 	} else if was.ID == "" {
 		if _, err := os.Stat(filepath.Join(n.cfg.DataDir, "raft", "raft.db")); !errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
 		now.New = true
 	}
-	if now.ID == was.ID && now.New == was.New && maps.Equal(now.Others, was.Others) {
+	if now.equal(*was) {
 		return nil
 	}
 	data, err := json.Marshal(now)
@@ -120,7 +132,7 @@ func Repair(cfg Config) (incarnation string, err error) {
 		return randomID(), nil
 	case !missing && !errors.Is(damage, boltfile.ErrDamaged):
 		return "", damage
-	case !stored.canReplaceLog(&cfg):
+	case !stored.canReplaceLog(&cfg) && !stored.mayHaveGrownToThree():
 		return "", fmt.Errorf("%w: %w", ErrLogNeeded, damage)
 	}
 	for _, name := range []string{markFile, formerFile, "snapshots", "raft.db"} { // a crash in between leaves it damaged

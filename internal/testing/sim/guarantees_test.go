@@ -231,3 +231,21 @@ func TestBytesForAFullDiskAreCounted(t *testing.T) {
 		s.checkLinks()
 	})
 }
+
+// A group of three has two voters while it replaces a member. If the next member loses its log right after that, it
+// must not believe that it is in a group of two, and wait for a person.
+func TestLogsAreLostOneAfterAnother(t *testing.T) {
+	scenario(t, func(s *sim) {
+		province := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "north", groupSpec{registries: 3})
+		s.start()
+		r, f := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:v1")
+		s.publish(r, f, s.newImage(r, f, 1<<10))
+		s.converge()
+		for range 5 {
+			for _, member := range province.sites {
+				member.lose(raftDB, false, between(r, 0, 4*time.Second)) // each outage meets other moments of the timers
+			}
+		}
+		s.converge()
+	})
+}
