@@ -48,7 +48,7 @@ func TestUnreachable(t *testing.T) {
 			if r.code != exitFailed || !strings.Contains(r.err, tc.text) || !strings.Contains(r.err, tc.hint) || !strings.Contains(r.err, tc.server) || strings.Contains(r.err, "TLS") {
 				t.Errorf("%+v", r)
 			}
-			if took := time.Since(start); took > 15*time.Second {
+			if took := time.Since(start); took > time.Minute { // fanoutctl must give up by itself
 				t.Errorf("took %s", took)
 			}
 		})

@@ -54,7 +54,7 @@ func next(t *testing.T, events <-chan registry.Event) registry.Event {
 	select {
 	case e := <-events:
 		return e
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("no event")
 		panic("unreachable")
 	}

@@ -15,20 +15,45 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 
+// impatient sets short timeouts. It needs virtual time, where a busy machine can't exceed them.
 func impatient(cfg *registry.Config) {
 	cfg.HeaderTimeout, cfg.StallTimeout, cfg.CommitTimeout = 100*time.Millisecond, 100*time.Millisecond,
 		100*time.Millisecond
 }
 
-func TestHangs(t *testing.T) {
-	h, c := harbor(t, harbortest.Config{}, impatient)
+// impatientHarbor serves a fake in virtual time, and returns an impatient client for it.
+func impatientHarbor(t *testing.T, change ...func(*registry.Config)) (*harbortest.Harbor, *registry.Client) {
+	t.Cleanup(func() { time.Sleep(time.Second) }) // a server of net/http lingers after it has closed a connection
+	host := world.New(t, 1).Host("harbor", "")
+	h := host.Registry(harbortest.Config{})
+	t.Cleanup(func() {
+		if v := h.Violations(); len(v) > 0 {
+			t.Errorf("violations: %v", v)
+		}
+	})
+	cfg := registry.Config{
+		Type: registry.TypeHarbor, URL: h.URL, Username: h.Username(), Password: secret(h.Password()), Env: host.Env(),
+	}
+	for _, f := range change {
+		f(&cfg)
+	}
+	impatient(&cfg)
+	return h.Harbor, client(t, cfg)
+}
+
+func TestHangs(t *testing.T) { synctest.Test(t, testHangs) }
+
+func testHangs(t *testing.T) {
+	h, c := impatientHarbor(t)
 	img := registrytest.NewImage(1, []byte("layer"))
 	registrytest.Push(t, c, repo, "v1", img)
 	remove := h.AddFault(harbortest.Fault{Hang: true})
@@ -60,10 +85,12 @@ func TestHangs(t *testing.T) {
 }
 
 // A request whose body makes no progress is cancelled; a slowly read body is not.
-func TestStalls(t *testing.T) {
+func TestStalls(t *testing.T) { synctest.Test(t, testStalls) }
+
+func testStalls(t *testing.T) {
 	release := make(chan struct{})
 	content := registrytest.Bytes(1, 1<<20)
-	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Length", fmt.Sprint(len(content)))
 		if r.URL.Path == "/v2/" {
 			w.Header().Set("Content-Length", "0")
@@ -76,10 +103,14 @@ func TestStalls(t *testing.T) {
 			return
 		}
 		_, _ = w.Write(content)
-	}))
+	})}
+	host := world.New(t, 1).Host("registry", "")
+	l, err := host.Env().Listen("tcp", host.Addr(5000))
+	must(t, err)
+	go func() { _ = srv.Serve(l) }() // it ends with an error when it is closed
 	defer srv.Close()
 	defer close(release)
-	cfg := registry.Config{URL: srv.URL}
+	cfg := registry.Config{URL: "http://" + host.Addr(5000), Env: host.Env()}
 	impatient(&cfg)
 	c := client(t, cfg)
 	r, err := c.OpenBlob(t.Context(), "app/stalling/x", registry.DigestOf(content), 0, -1)

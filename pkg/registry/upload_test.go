@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -208,16 +209,18 @@ func TestPushBlob_NoFalseSuccess(t *testing.T) {
 		"NoPlace": {Match: harbortest.On(http.MethodPost, "/uploads/"), Status: 202, Body: "x"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h, c := harbor(t, harbortest.Config{}, small(1000), impatient)
-			h.SetProject("app", harbortest.Project{})
-			h.AddFault(f)
-			_, err := c.PushBlob(t.Context(), repo, registry.DigestOf(b), registrytest.Whole(b))
-			if err == nil {
-				t.Fatal("success was reported")
-			}
-			if _, ok := h.Content(repo, registry.DigestOf(b)); ok {
-				t.Fatal("the test is wrong: the blob is there")
-			}
+			synctest.Test(t, func(t *testing.T) {
+				h, c := impatientHarbor(t, small(1000))
+				h.SetProject("app", harbortest.Project{})
+				h.AddFault(f)
+				_, err := c.PushBlob(t.Context(), repo, registry.DigestOf(b), registrytest.Whole(b))
+				if err == nil {
+					t.Fatal("success was reported")
+				}
+				if _, ok := h.Content(repo, registry.DigestOf(b)); ok {
+					t.Fatal("the test is wrong: the blob is there")
+				}
+			})
 		})
 	}
 }
