@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -34,6 +35,18 @@ const thinLink = 128 << 10
 
 // appLayer returns a version of a layer of about 250 kB, compressed as Docker does. Each version changes 1 kB.
 func appLayer(version int) []byte {
+	layer, found := appLayers.Load(version)
+	if !found {
+		layer = newAppLayer(version)
+		appLayers.Store(version, layer)
+	}
+	return bytes.Clone(layer.([]byte))
+}
+
+// appLayers has the layers by version. Many tests need the same ones, and compressing them takes long.
+var appLayers sync.Map
+
+func newAppLayer(version int) []byte {
 	random := rand.New(rand.NewPCG(1, 1))
 	var text, layer bytes.Buffer
 	for text.Len() < 600_000 {

@@ -261,15 +261,15 @@ func TestRollouts_Window(t *testing.T) {
 		defer func() { f.stop() }()
 		// The fake clock starts at midnight on 1 January 2000.
 		f.start(&catalogv1.Wave{Name: "w", Groups: []string{"hq/gd", "hq/hn"}, MaxConcurrent: 1,
-			Window: &catalogv1.Window{Allow: []string{"0 1 * * * / 1h"}}})
+			Window: &catalogv1.Window{Allow: []string{"10 * * * * / 5m"}}})
 		f.await(catalog.RolloutAwaitingWindow, time.Minute, "hq/gd", "hq/hn")
 		f.await(catalog.RolloutRunning, time.Hour, "hq/gd", "hq/hn")
-		if at := time.Now().UTC(); at.Hour() != 1 || at.Minute() != 0 {
+		if at := time.Now().UTC(); at.Hour() != 0 || at.Minute() != 10 {
 			t.Errorf("it opened at %v", at)
 		}
 		// The first group is busy until the window has closed.
 		f.site("hq/gd", "syncing", &treev1.PendingRef{State: "delivering"})
-		for range 2 * 60 * 60 {
+		for range 10 * 60 {
 			f.follow("hq/hn")
 			time.Sleep(time.Second)
 		}
@@ -278,8 +278,8 @@ func TestRollouts_Window(t *testing.T) {
 		if f.shownAt("hq/gd") != digestNew || f.shownAt("hq/hn") != digestOld {
 			t.Fatal("released when the window was closed")
 		}
-		f.await(catalog.RolloutSucceeded, 24*time.Hour, "hq/gd", "hq/hn")
-		if at := time.Now().UTC(); at.Day() != 2 || at.Hour() != 1 {
+		f.await(catalog.RolloutSucceeded, time.Hour, "hq/gd", "hq/hn")
+		if at := time.Now().UTC(); at.Hour() != 1 || at.Minute() != 10 {
 			t.Errorf("the rest was released at %v", at)
 		}
 	})
