@@ -6,11 +6,9 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"io"
-	"io/fs"
 	"net/http"
 	"os"
 	"os/exec"
@@ -25,6 +23,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 
 	"github.com/fanout-io/fanout/internal/testing/ramdisk"
+	"github.com/fanout-io/fanout/internal/testing/testcache"
 )
 
 var binaries string
@@ -45,13 +44,18 @@ func TestMain(m *testing.M) {
 		return
 	}
 	flag.Parse()
-	if err := errors.Join(noteSources(), build()); err != nil {
+	if err := build(); err != nil {
 		fmt.Fprintln(os.Stderr, "building the binaries:", err)
 		os.Exit(1)
 	}
 	remote.DefaultTransport = plainOnLoopback{remote.DefaultTransport}
 	code := ramdisk.Tests{M: m}.Run()
 	_ = os.RemoveAll(binaries)
+	// "go test" does not know from which files the programs were built, or which ones they read.
+	if err := testcache.DependOn("go.mod", "cmd", "deploy", "internal", "pkg", "proto"); err != nil {
+		fmt.Fprintln(os.Stderr, "listing the sources:", err)
+		code = 1
+	}
 	os.Exit(code)
 }
 
@@ -80,22 +84,6 @@ func build() (err error) {
 		return err
 	}
 	return os.CopyFS(binaries, os.DirFS(kept))
-}
-
-// noteSources looks at the sources of the programs. Otherwise "go test" would take its earlier result after a change in one:
-// it knows which files a test reads, but not those from which the test builds programs.
-func noteSources() error {
-	for _, dir := range []string{"../cmd", "../internal", "../pkg", "../proto"} {
-		if err := filepath.WalkDir(dir, func(file string, _ fs.DirEntry, err error) error {
-			if err == nil {
-				_, err = os.Stat(file)
-			}
-			return err
-		}); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // waitLimit bounds every wait. Nothing should take that long, even on a machine that is very busy.

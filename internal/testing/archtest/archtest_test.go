@@ -3,6 +3,7 @@ package archtest_test
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -16,9 +17,21 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/fanout-io/fanout/internal/testing/testcache"
 )
 
 const module = "github.com/fanout-io/fanout"
+
+func TestMain(m *testing.M) {
+	code := m.Run()
+	// "go test" does not know what "go list" and git have read, so it would not notice a new file.
+	if err := testcache.DependOn(".gitignore", "go.mod", "cmd", "deploy", "integration", "internal", "pkg", "proto"); err != nil {
+		fmt.Fprintln(os.Stderr, "listing the sources:", err)
+		code = 1
+	}
+	os.Exit(code)
+}
 
 // rank orders the packages: each one imports only packages of lower ranks. Generated code, commands and
 // integration tests are not ranked.
@@ -75,7 +88,7 @@ var onlyIn = []struct {
 	{"github.com/coreos/go-oidc", []string{"internal/auth/login"}, "people log in through internal/auth/login"},
 	{"golang.org/x/oauth2", []string{"internal/auth/login"}, "people log in through internal/auth/login"},
 	{"github.com/expr-lang/expr", []string{"internal/rules/condition"}, "internal/rules/condition bounds the time and memory of expressions"},
-	{"flag", []string{"cmd"}, "only commands read flags"},
+	{"flag", []string{"cmd", "internal/testing/testcache"}, "only commands and test programs read flags"},
 	{"github.com/spf13", []string{"cmd", "internal/testing/surface", "internal/testing/manual"},
 		"only commands read flags, and tests list them"},
 }

@@ -6,6 +6,7 @@
 package ramdisk
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -13,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/testing/testcache"
 )
 
 const (
@@ -32,7 +34,7 @@ type Tests struct{ M *testing.M }
 // Run runs the tests and returns the exit code. Their directories are in memory if there is enough of it.
 func (t Tests) Run() int {
 	if free, _, _ := env.Real().DiskSpace(memory); free < needed || os.Getenv("TMPDIR") != "" {
-		return t.M.Run()
+		return t.run()
 	}
 	left, _ := filepath.Glob(prefix + "*")
 	for _, dir := range left {
@@ -44,5 +46,15 @@ func (t Tests) Run() int {
 		defer os.RemoveAll(dir)
 		_ = os.Setenv("TMPDIR", dir)
 	}
-	return t.M.Run()
+	return t.run()
+}
+
+// run runs the tests, and keeps their many temporary files from slowing down Go's cache of results.
+func (t Tests) run() int {
+	code := t.M.Run()
+	if err := testcache.ForgetTemporaryFiles(); err != nil {
+		fmt.Fprintln(os.Stderr, "preparing the result for Go's cache:", err)
+		return 1
+	}
+	return code
 }
