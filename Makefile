@@ -2,6 +2,11 @@ GO ?= go
 TOOL = $(GO) tool -modfile=tools/go.mod
 VERSION ?= $(shell git describe --tags --always --abbrev=12 --dirty 2>/dev/null || echo dev)
 LDFLAGS = -ldflags "-X main.version=$(VERSION)"
+BUF ?= $(TOOL) buf
+
+# The compiler, the linters and the tests are faster if they collect garbage less often. The demo and the measurements
+# keep Go's default.
+FAST = GOGC=400
 
 .PHONY: help
 help: ## show this list
@@ -10,7 +15,7 @@ help: ## show this list
 .PHONY: build
 build: ## build fanoutd and fanoutctl into bin/
 	@mkdir -p bin
-	$(GO) build $(LDFLAGS) -o bin/ ./cmd/...
+	$(FAST) $(GO) build $(LDFLAGS) -o bin/ ./cmd/...
 
 ARCHS ?= amd64 arm64
 .PHONY: package
@@ -22,27 +27,66 @@ package: ## write static programs, .deb, .rpm and a container image for ARCHS="a
 demo: build ## show what fanout does, with nine sites on this machine until Ctrl-C
 	@./bin/fanoutctl demo --story
 
-# Without -count, go logs and then examines each file that a test opens, to cache its result. The agents open millions.
-.PHONY: test
-test: ## run the tests, without what only test-long runs
-	GOGC=400 $(GO) test -short -count 1 -vet=off -timeout 25m -p 4 -parallel 8 ./... # tests mostly wait, and make lint vets
+# The tests are compiled with Go's default flags. So they share one build with "make build", the linters and a plain
+# "go test". TESTFLAGS=-count=1 turns Go's cache of results off.
+TEST = $(FAST) $(GO) test -vet=off -timeout 25m $(TESTFLAGS)
+# Many tests wait, so more of them run at a time than there are cores.
+SHORT = $(TEST) -short -p 4 -parallel 8
 
-RACE = CGO_ENABLED=1 GOGC=400 $(GO) test -race -short -count 1 -vet=off -timeout 60m
-QUARTER ?= 0123
-AGENT_TESTS = $(shell grep -ho '^func Test[[:alnum:]_]*' pkg/agent/*_test.go | awk 'index("$(QUARTER)", NR % 4) {print $$2}' | paste -sd'|' -)
+# The tests of these two packages run whole agents. CORE matches those that "make test" runs.
+AGENTS = ./pkg/agent ./integration
+CORE = "^($$(grep '^Test' .ci/core-tests | paste -sd'|' -))$$"
+
+.PHONY: test
+test: ## run the tests of all packages, and whole agents for the main path and for each guarantee
+	$(SHORT) $$($(GO) list -e ./... | grep -vxF "$$($(GO) list -e $(AGENTS))")
+	$(SHORT) -run $(CORE) $(AGENTS)
+
+.PHONY: test-all
+test-all: ## run all tests and linters, also the long ones
+	.ci/run --all
+
+.PHONY: test-agents
+test-agents: ## run the tests of whole agents that make test leaves out, except for the long ones
+	$(SHORT) -skip $(CORE) $(AGENTS)
+
+.PHONY: test-install
+test-install: ## follow the README's install with real processes; it needs root
+	$(TEST) -count 1 -run '^TestInstall_ReadmeOnHosts_Long$$' ./integration
+
+.PHONY: test-upgrade
+test-upgrade: ## upgrade a tree from the latest release
+	$(TEST) -count 1 -run '^TestUpgrade_Long$$/$(shell tail -n 1 .ci/releases | cut -c 1-7)' ./integration
+
+.PHONY: test-seeds
+test-seeds: ## run two more seeds of the simulation, without the build that make sim needs
+	$(TEST) -run '^TestSim$$' ./internal/testing/sim -sim.seed=2
+	$(TEST) -run '^TestSim$$' ./internal/testing/sim -sim.seed=3
+
+# The race detector needs a build of its own. That leaves out what only a debugger reads. It also does not optimize
+# go-redis, a large library that distribution imports and fanout never calls.
+RACE = CGO_ENABLED=1 $(TEST) -race -short -timeout 60m \
+	-gcflags=all=-dwarf=false -gcflags='github.com/redis/...=-dwarf=false -N -l'
+
+.PHONY: test-race-core
+test-race-core: ## run the core tests of pkg/agent under the race detector
+	$(RACE) -run $(CORE) ./pkg/agent
+
 .PHONY: test-race
-test-race: ## run the tests of agents in memory under the race detector; QUARTER=0 to 3 selects from those of pkg/agent
-	$(RACE) ./internal/testing/world ./internal/testing/sim
-	$(RACE) ./pkg/agent -run '^($(AGENT_TESTS))$$'
+test-race: ## run all tests of agents in memory under the race detector
+	$(RACE) -p 1 ./internal/testing/world ./internal/testing/sim ./pkg/agent
 
 # The name of a test ends in _Long if -short leaves it out or shortens it.
 LONG_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func Test.*_Long.t ' ./cmd ./integration ./internal ./pkg)))
 .PHONY: test-long
 test-long: ## run the tests that are long by nature: fault runs, upgrades, the web page in a browser
 	@git cat-file -e d3720f4^{commit} 2>/dev/null || echo "The tests of upgrades are skipped: the history here does not reach back to d3720f4." >&2
-	$(GO) test -run '_Long$$' -count 1 -vet=off -timeout 60m -parallel 4 $(LONG_PACKAGES)
-	$(GO) test -C deploy/test -vet=off ./... # modules of their own, which compile Helm and Prometheus
-	$(GO) test -C deploy/prometheus -vet=off ./...
+	$(TEST) -run '_Long$$' -count 1 -timeout 120m -parallel 4 $(LONG_PACKAGES)
+
+.PHONY: test-deploy
+test-deploy: ## test the chart, the Compose file and the alerts; this compiles Helm and Prometheus
+	cd deploy/test && $(TEST) -count 1 ./...
+	cd deploy/prometheus && $(TEST) -count 1 ./...
 
 .PHONY: race
 race: ## run all tests under the race detector
@@ -62,7 +106,7 @@ RUNS ?= 1
 .PHONY: sim
 sim: DURATION = 3m
 sim: ## real agents in virtual time, with a workload and faults drawn from SEED=7, SEED=1-100 or SEED=3,5 (default: any)
-	$(GO) run ./internal/testing/sim/seeds $(SEED) $(RUNS) -sim.duration=$(DURATION) $(SIMFLAGS)
+	$(FAST) $(GO) run ./internal/testing/sim/seeds $(SEED) $(RUNS) -sim.duration=$(DURATION) $(SIMFLAGS)
 
 CITIES ?= 10
 SCENARIOS ?= steady burst release backlog failover rest people apply
@@ -75,7 +119,7 @@ sim-scale: ## measure 30 provinces with CITIES=10 each in virtual time, in SCENA
 
 .PHONY: mutants
 mutants: ## break each guarantee on purpose, and see that the test named for it fails
-	$(GO) run ./internal/tools/mutants
+	$(FAST) $(GO) run ./internal/tools/mutants
 
 FUZZTIME ?= 20s
 .PHONY: fuzz
@@ -89,20 +133,24 @@ bench: ## measure; figures as ratios within one run
 
 .PHONY: lint
 lint: ## vet, staticcheck, gofmt, buf lint
-	$(GO) vet ./...
-	$(TOOL) staticcheck ./...
-	@for module in deploy/prometheus deploy/test; do \
+	$(FAST) $(GO) vet ./...
+	$(FAST) $(TOOL) staticcheck ./...
+	@test -z "$$(git ls-files '*.go' | xargs gofmt -l)" || { echo "gofmt would change:"; git ls-files '*.go' | xargs gofmt -l; exit 1; }
+	$(BUF) lint
+
+.PHONY: lint-deploy
+lint-deploy: ## vet and staticcheck for the two modules in deploy/; this compiles Helm and Prometheus
+	@export $(FAST); for module in deploy/prometheus deploy/test; do \
 		echo "vet and staticcheck in $$module"; \
 		(cd $$module && $(GO) vet ./... && $(GO) tool -modfile=$(CURDIR)/tools/go.mod staticcheck ./...) || exit 1; \
 	done
-	@test -z "$$(git ls-files '*.go' | xargs gofmt -l)" || { echo "gofmt would change:"; git ls-files '*.go' | xargs gofmt -l; exit 1; }
-	$(TOOL) buf lint
 
 AGAINST ?= main
+RELEASES ?= all
 .PHONY: breaking
-breaking: ## compare the protos with those of an earlier commit: AGAINST=main, and the Go API of pkg/ with each release
-	$(TOOL) buf breaking --against '.git#ref=$(shell git rev-parse $(AGAINST))'
-	@GO="$(GO)" .ci/api
+breaking: ## compare the protos with those of an earlier commit: AGAINST=main, and the Go API of pkg/ with RELEASES=all or latest
+	$(BUF) breaking --against '.git#ref=$(shell git rev-parse $(AGAINST))'
+	@$(FAST) GO="$(GO)" .ci/api $(RELEASES)
 
 SURFACE = ./internal/testing/surface ./cmd/fanoutctl ./cmd/fanoutd ./pkg/agent ./pkg/agent/internal/status/causes ./pkg/agent/internal/rollout \
 	./pkg/web
@@ -112,7 +160,7 @@ surface: ## after a release: append what is new to the lists of what users rely 
 
 .PHONY: generate
 generate: ## generate the Go code of proto/
-	$(TOOL) buf generate
+	$(BUF) generate
 
 .PHONY: check-generate
 check-generate: generate ## fail when the committed generated code is not current

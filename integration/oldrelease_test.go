@@ -44,15 +44,11 @@ func released(t testing.TB, commit string) (dir string) {
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(work)
-	source, bin := filepath.Join(work, "source"), filepath.Join(work, "bin")
-	if err := os.Mkdir(source, 0o750); err != nil {
-		t.Fatal(err)
-	}
 	run := func(in []byte, name string, args ...string) []byte {
 		t.Helper()
 		cmd := exec.Command(name, args...)
 		var errs bytes.Buffer
-		cmd.Stdin, cmd.Stderr, cmd.Env = bytes.NewReader(in), &errs, append(os.Environ(), "CGO_ENABLED=0")
+		cmd.Stdin, cmd.Stderr = bytes.NewReader(in), &errs
 		out, err := cmd.Output()
 		if err != nil {
 			t.Fatalf("building commit %s: %s: %v: %s", commit, name, err, errs.Bytes())
@@ -60,16 +56,25 @@ func released(t testing.TB, commit string) (dir string) {
 		return out
 	}
 	top := strings.TrimSpace(string(run(nil, "git", "rev-parse", "--show-toplevel")))
-	run(run(nil, "git", "-C", top, "archive", commit), "tar", "-x", "-C", source)
-	// Libraries are compiled as for the packages, so Go's cache has them. The rest takes longer to optimize than to run.
-	run(nil, "go", "-C", source, "build", "-trimpath", "-buildvcs=false", "-gcflags=./...=-N -l -dwarf=false", "-ldflags=-w",
+	run(run(nil, "git", "-C", top, "archive", "--prefix=source/", commit), "tar", "-x", "-C", work)
+	// The directory and the flags are those of .ci/api, so Go compiles a release once for both. Libraries get the default
+	// flags, so Go's cache has them. The rest takes longer to optimize than to run.
+	source, bin := filepath.Join(filepath.Dir(dir), "source-"+commit), filepath.Join(work, "bin")
+	moveToCache(t, filepath.Join(work, "source"), source)
+	run(nil, "go", "-C", source, "build", "-buildvcs=false", "-gcflags=./...=-N -l -dwarf=false", "-ldflags=-w",
 		"-o", bin+string(filepath.Separator), "./cmd/...")
-	if err := os.Rename(bin, dir); err != nil {
-		if _, there := os.Stat(dir); there != nil { // otherwise another run was faster
+	moveToCache(t, bin, dir)
+	return dir
+}
+
+// moveToCache renames a directory, unless another run was faster.
+func moveToCache(t testing.TB, from, to string) {
+	t.Helper()
+	if err := os.Rename(from, to); err != nil {
+		if _, missing := os.Stat(to); missing != nil {
 			t.Fatal(err)
 		}
 	}
-	return dir
 }
 
 // tool is the fanoutctl of a release.

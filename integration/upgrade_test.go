@@ -115,6 +115,25 @@ func TestUpgrade_Long(t *testing.T) {
 	}
 }
 
+// TestUpgrade_CoversAllReleases: make test-upgrade selects a subtest by the commit in .ci/releases, and would pass if there
+// were none.
+func TestUpgrade_CoversAllReleases(t *testing.T) {
+	releases, err := os.ReadFile(filepath.Join("..", ".ci", "releases"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(string(releases)) {
+		commit, version, _ := strings.Cut(strings.TrimSpace(line), " ")
+		covered := false
+		for _, f := range storageFormats {
+			covered = covered || strings.HasPrefix(f.commit, commit)
+		}
+		if !covered {
+			t.Errorf("storageFormats has no row for version %s, commit %s", version, commit)
+		}
+	}
+}
+
 // upgrade is a tree and what the old release put into it.
 type upgrade struct {
 	t        *testing.T

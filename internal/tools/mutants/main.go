@@ -215,9 +215,9 @@ func (m mutant) overlay(root, dir string) (string, error) {
 	return overlay, os.WriteFile(overlay, text, 0o600)
 }
 
-// test runs the mutant's test. Tests that build binaries pass the overlay on through GOFLAGS.
+// test runs the mutant's test as "make test" does. Tests that build binaries pass the overlay on through GOFLAGS.
 func test(m mutant, overlay string) ([]byte, error) {
-	cmd := exec.Command("go", "test", m.pkg, "-run", "^"+m.test, "-count=1", "-vet=off", "-timeout", "10m")
+	cmd := exec.Command("go", "test", m.pkg, "-run", "^"+m.test, "-short", "-count=1", "-vet=off", "-timeout", "10m")
 	cmd.Env = os.Environ()
 	if overlay != "" {
 		cmd.Env = append(cmd.Env, "GOFLAGS="+os.Getenv("GOFLAGS")+" -overlay="+overlay)

@@ -84,6 +84,14 @@ type program struct {
 	repeats bool // it has the overlay
 }
 
+// buildFlags need not be those of other builds, since the overlay makes Go compile everything again.
+var buildFlags = []string{
+	// Protobuf varies its messages with a hash of the program, so that must not depend on the directory.
+	"-trimpath",
+	// These save time. go-redis is a large library that distribution imports, and that is never called.
+	"-gcflags=all=-dwarf=false", "-gcflags=github.com/redis/...=-dwarf=false -N -l", "-ldflags=-w",
+}
+
 // build compiles the test into a directory, with the overlay if that fits the installed Go.
 func build(ctx context.Context, dir string) (program, error) {
 	p := program{path: filepath.Join(dir, "sim.test")}
@@ -93,14 +101,14 @@ func build(ctx context.Context, dir string) (program, error) {
 	}
 	overlay, err := writeOverlay(goroot, dir)
 	if err == nil {
-		_, err = output(ctx, "go", "build", "-trimpath", "-overlay="+overlay, "os")
+		_, err = output(ctx, "go", slices.Concat([]string{"build"}, buildFlags, []string{"-overlay=" + overlay, "os"})...)
 	}
 	if p.repeats = err == nil; !p.repeats {
 		overlay = ""
 		fmt.Printf("A seed does not repeat its run, because the overlay does not fit this Go: %v\n", err)
 	}
-	// Protobuf varies its messages with a hash of the program, so that must not depend on the directory.
-	_, err = output(ctx, "go", "test", "-c", "-trimpath", "-vet=off", "-overlay="+overlay, "-o", p.path, "./internal/testing/sim")
+	test := []string{"-vet=off", "-overlay=" + overlay, "-o", p.path, "./internal/testing/sim"}
+	_, err = output(ctx, "go", slices.Concat([]string{"test", "-c"}, buildFlags, test)...)
 	return p, errors.Join(err, os.MkdirAll(artifacts, 0o755))
 }
 

@@ -1,0 +1,42 @@
+# Installs the programs that the selected stages of .ci/run use. That needs root and apt-get. Without a program, the tests
+# that need it are skipped, and .ci/run lists them.
+
+# can_add succeeds if a program is missing, and Debian's packages are available.
+can_add() {
+	if command -v "$1" >/dev/null || [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
+		return 1
+	fi
+	if [ ! -e "$work/apt-updated" ]; then
+		apt-get update -qq >/dev/null && touch "$work/apt-updated"
+	fi
+}
+
+# need installs the package of a missing program. It has the name of the program, unless a second argument names it.
+need() {
+	if can_add "$1"; then
+		apt-get install -y -qq --no-install-recommends "${2:-$1}" >/dev/null || echo "$1 was not installed" >&2
+	fi
+}
+
+need npm
+need jq
+if is_selected processes || is_selected long; then
+	need containerd
+	need podman
+	need ip iproute2
+fi
+if is_selected long; then
+	need haproxy
+	need chromium
+fi
+if can_add docker-registry; then
+	# It is only unpacked, because the package starts a server on all addresses.
+	(cd "$work" && apt-get download -qq docker-registry && dpkg -x docker-registry_*.deb registry) >/dev/null ||
+		echo "docker-registry was not unpacked" >&2
+	PATH=$PATH:$work/registry/usr/bin
+fi
+command -v jq >/dev/null || skipped "the jq filters in the commands of the manual: jq is not in PATH"
+
+# buf takes minutes to compile. Its makers publish the same version as an npm package.
+buf_version=$(go list -C tools -m -f '{{.Version}}' github.com/bufbuild/buf)
+export BUF=${BUF:-npx --yes @bufbuild/buf@${buf_version#v}}
