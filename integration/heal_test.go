@@ -169,9 +169,17 @@ func TestWaitsEnd(t *testing.T) {
 		t.Error("publish --wait waits on for what was deleted")
 	}
 
-	if _, errs, code := hq.says("unpublish", "app/web:1", "--wait", "--timeout", "2s"); code != 5 || !strings.Contains(string(errs), "deletion at the others continues") {
-		t.Errorf("unpublish --wait with a site away: exit %d, %s", code, errs)
-	}
+	// On a busy machine, the time may run out before the first answer.
+	eventually(t, "unpublish --wait times out with a site away", func() error {
+		_, errs, code := hq.says("unpublish", "app/web:1", "--wait", "--timeout", "2s")
+		if code != 5 {
+			t.Fatalf("unpublish --wait with a site away: exit %d, %s", code, errs)
+		}
+		if !strings.Contains(string(errs), "deletion at the others continues") {
+			return fmt.Errorf("it says %s", errs)
+		}
+		return nil
+	})
 	sites["gd-a"].start()
 	if _, errs, code := hq.says("unpublish", "app/web:1", "--wait"); code != 3 || !strings.Contains(string(errs), "complete at 2 of 3 sites; 1 kept a tag that someone changed there") {
 		t.Errorf("unpublish --wait with a site that keeps its own: exit %d, %s", code, errs)

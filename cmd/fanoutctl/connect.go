@@ -114,7 +114,7 @@ func (a *app) connect() (*client.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg := client.Config{Server: t.server, Proxy: http.ProxyFromEnvironment}
+	cfg := client.Config{Server: t.server, Proxy: http.ProxyFromEnvironment, DialSocket: a.dialSocket}
 	if !t.server.Loopback() { // a tunnel of SSH may lead to another agent each time
 		a.peer = &peer{known: userconf.KnownIn(userconf.Path(a.env)), addr: t.server.HostPort}
 		cfg.Allow = a.peer.allow

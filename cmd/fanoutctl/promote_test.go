@@ -309,7 +309,7 @@ func TestPromote_WaitTimesOutOrIsInterrupted(t *testing.T) {
 		return s.Context().Err()
 	}
 	server := onSocket(t, f)
-	r := runCtl(t, "--server", server, "rollout", "watch", "7f3a9c2e4b", "--timeout", "300ms")
+	r := runInVirtualTime(t, f, "rollout", "watch", "7f3a9c2e4b", "--timeout", "300ms")
 	if r.code != exitTimeout || !strings.Contains(r.err, "is running and continues") || !strings.Contains(r.err, "fanoutctl rollout watch 7f3a9c2e4b") {
 		t.Errorf("%+v", r)
 	}

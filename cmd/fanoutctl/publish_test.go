@@ -163,8 +163,7 @@ func TestPublish_ExitCodes(t *testing.T) {
 	}
 	for _, tc := range tests {
 		t.Run(tc.name, func(t *testing.T) {
-			server := onSocket(t, tc.f)
-			r := runCtl(t, append([]string{"--server", server, "publish", "app:1", "-o", "json"}, strings.Fields(tc.args)...)...)
+			r := runInVirtualTime(t, tc.f, append([]string{"publish", "app:1", "-o", "json"}, strings.Fields(tc.args)...)...)
 			if r.code != tc.code || strings.Count(r.out, "\n") != tc.lines || !strings.Contains(r.err, tc.text) {
 				t.Errorf("%+v; want %d, %d lines, %q", r, tc.code, tc.lines, tc.text)
 			}

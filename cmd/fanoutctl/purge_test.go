@@ -44,11 +44,11 @@ func TestPurge_Wait(t *testing.T) {
 			<-s.Context().Done()
 			return err
 		}}}
-		args := []string{"--server", onSocket(t, f), "unpublish", "app:1", "--purge", "--wait"}
+		args := []string{"unpublish", "app:1", "--purge", "--wait"}
 		if c.code == exitTimeout {
 			args = append(args, "--timeout", "1s")
 		}
-		if r := runCtl(t, args...); r.code != c.code || !strings.Contains(r.out, c.text) {
+		if r := runInVirtualTime(t, f, args...); r.code != c.code || !strings.Contains(r.out, c.text) {
 			t.Errorf("%s: %+v", c.purge, r)
 		}
 	}

@@ -33,6 +33,8 @@ type app struct {
 	flags  globalFlags
 	peer   *peer // nil: on this machine
 
+	dialSocket client.DialFunc // nil, except in tests in virtual time
+
 	started bool           // the command line was valid
 	command *cobra.Command // the running command
 	printed bool           // a document was printed

@@ -64,10 +64,10 @@ func TestUnpublish_Wait(t *testing.T) {
 		}, "", exitOK, "retrying"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			server := onSocket(t, &fake{where: c.where, unpublish: func(r *adminv1.UnpublishRequest) (*adminv1.UnpublishResponse, error) {
+			agent := &fake{where: c.where, unpublish: func(r *adminv1.UnpublishRequest) (*adminv1.UnpublishResponse, error) {
 				return &adminv1.UnpublishResponse{Ref: r.GetRef(), Digest: digestA, Revision: 7}, nil
-			}})
-			r := runCtl(t, append([]string{"--server", server, "unpublish", "app:1", "--wait", "-o", "json"}, strings.Fields(c.args)...)...)
+			}}
+			r := runInVirtualTime(t, agent, append([]string{"unpublish", "app:1", "--wait", "-o", "json"}, strings.Fields(c.args)...)...)
 			if r.code != c.code || !strings.Contains(r.err, c.text) || !strings.Contains(r.out, `"revision": 7`) {
 				t.Errorf("%+v; want %d, %q", r, c.code, c.text)
 			}

@@ -62,23 +62,23 @@ func TestWatch_GoesOnWhenAgentRestarts(t *testing.T) {
 }
 
 func TestWatch_EndsWithTimeoutAsDone(t *testing.T) {
-	server := onSocket(t, &fake{events: func(r *adminv1.EventsRequest, s grpc.ServerStreamingServer[adminv1.EventsResponse]) error {
+	agent := &fake{events: func(r *adminv1.EventsRequest, s grpc.ServerStreamingServer[adminv1.EventsResponse]) error {
 		if err := s.Send(&adminv1.EventsResponse{Time: timestamppb.Now(), Type: "Normal", Reason: "Published", Site: "hq-a", Ref: "app:1", Message: "revision 1", Count: 1}); err != nil || !r.GetFollow() {
 			return err
 		}
 		<-s.Context().Done()
 		return s.Context().Err()
-	}})
-	r := runCtl(t, "--server", server, "events", "--follow", "--timeout", "300ms", "-o", "json")
+	}}
+	r := runInVirtualTime(t, agent, "events", "--follow", "--timeout", "300ms", "-o", "json")
 	if r.code != exitOK || strings.Count(r.out, "\n") != 1 || !strings.Contains(r.out, `"reason":"Published"`) {
 		t.Errorf("%+v", r)
 	}
-	if r := runCtl(t, "--server", server, "events"); r.code != exitOK || !strings.Contains(r.out, "Published") {
+	if r := runInVirtualTime(t, agent, "events"); r.code != exitOK || !strings.Contains(r.out, "Published") {
 		t.Errorf("%+v", r)
 	}
 	// The same applies while there is no root.
 	var calls atomic.Int32
-	server = onSocket(t, &fake{tree: func(_ *adminv1.TreeRequest, s grpc.ServerStreamingServer[adminv1.TreeResponse]) error {
+	agent = &fake{tree: func(_ *adminv1.TreeRequest, s grpc.ServerStreamingServer[adminv1.TreeResponse]) error {
 		if calls.Add(1) > 1 {
 			return status.Error(codes.Unavailable, "group hq has no root now")
 		}
@@ -86,8 +86,8 @@ func TestWatch_EndsWithTimeoutAsDone(t *testing.T) {
 			return err
 		}
 		return status.Error(codes.Unavailable, "hq-a is no longer the root")
-	}})
-	r = runCtl(t, "--server", server, "tree", "--watch", "--timeout", "800ms", "-o", "json")
+	}}
+	r = runInVirtualTime(t, agent, "tree", "--watch", "--timeout", "800ms", "-o", "json")
 	if r.code != exitOK || strings.Count(r.out, "\n") != 1 || !strings.Contains(r.err, "no root now; ") || calls.Load() < 2 {
 		t.Errorf("%+v, %d calls", r, calls.Load())
 	}

@@ -99,7 +99,12 @@ type Config struct {
 	Allow func(identity.ID) error
 	// Proxy returns the HTTP proxy for a connection with TLS that fails without it; nil: there is none.
 	Proxy func(*http.Request) (*url.URL, error)
+	// DialSocket connects to a Unix socket; nil: to a real one.
+	DialSocket DialFunc
 }
+
+// DialFunc is the type of net.Dialer.DialContext.
+type DialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
 
 // Login identifies the user by a token.
 type Login struct {
@@ -156,6 +161,9 @@ type Client struct {
 func New(cfg Config) (*Client, error) {
 	if cfg.ConnectTimeout == 0 {
 		cfg.ConnectTimeout = ConnectTimeout
+	}
+	if cfg.DialSocket == nil {
+		cfg.DialSocket = new(net.Dialer).DialContext
 	}
 	if cfg.plain() && !cfg.Server.Loopback() {
 		return nil, &advice.Problem{
@@ -216,7 +224,7 @@ func (c *Client) dial(ctx context.Context, _ string) (net.Conn, error) {
 
 func (c *Client) dialOnce(ctx context.Context) (net.Conn, error) {
 	if path := c.cfg.Server.Socket; path != "" {
-		return new(net.Dialer).DialContext(ctx, "unix", path)
+		return c.cfg.DialSocket(ctx, "unix", path)
 	}
 	conn, err := c.tcp.Connect(ctx, c.cfg.Server.HostPort)
 	if err != nil || !c.cfg.plain() {
