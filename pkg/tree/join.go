@@ -40,7 +40,7 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 			select {
 			case <-ctx.Done():
 				return
-			case <-reconfigured: // Repair relies on the stored list, so it must follow at once
+			case <-reconfigured: // Repair reads the stored list, so update it at once
 			case <-time.After(4 * n.cfg.Timeouts.Heartbeat):
 			}
 			continue
@@ -155,6 +155,9 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 		case was != "":
 			return fmt.Errorf("this agent's dataDir has the data of site %s, which was alone in its group: call this site "+
 				"%s again, or stop this agent, move 'raft' and 'store' out of its dataDir, and start it again", was, was)
+		case r.LastIndex() == 0 && len(n.formerVoters()) == 1:
+			errs = append(errs, errors.New("this member lost its raft log while a third member was joining: start all "+
+				"members, and if they elect no root, create the group again"))
 		default:
 			errs = append(errs, errors.New("no member that answers knows the root: a majority of members "+
 				"must be up, and raft.members must have the addresses of those that have moved"))

@@ -10,6 +10,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/hashicorp/raft"
 	"google.golang.org/protobuf/proto"
@@ -81,7 +82,7 @@ func (n *Node) storeServers() error {
 				now.Others[s.Site] = s.Addr
 			}
 		}
-		now.Growing = len(n.memberSites()) > len(now.Others)+1
+		now.Growing = n.isGrowing(now.Others)
 	} else if was.ID == "" {
 		if _, err := os.Stat(filepath.Join(n.cfg.DataDir, "raft", "raft.db")); !errors.Is(err, fs.ErrNotExist) {
 			return nil
@@ -99,6 +100,19 @@ func (n *Node) storeServers() error {
 		n.stored.Store(&now)
 	}
 	return err
+}
+
+// isGrowing reports whether a member waits for its vote. A site that was only announced, and has never run, does not count.
+func (n *Node) isGrowing(otherVoters map[string]string) bool {
+	// While a member is replaced, raft's configuration lacks it for a moment. The catalog does not.
+	for _, m := range n.Catalog().Members() {
+		hasJoined := m.Incarnation != "" && !m.Removed
+		hasVote := m.Site == n.cfg.Site || otherVoters[m.Site] != ""
+		if hasJoined && !hasVote {
+			return true
+		}
+	}
+	return slices.ContainsFunc(n.Servers(), func(s Server) bool { return !s.Voter })
 }
 
 // formerVoters returns the other voters from before the start, until this member has caught up.

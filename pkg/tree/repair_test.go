@@ -103,6 +103,16 @@ func testRepairWhileAMemberIsReplaced(t *testing.T) {
 	if err := third.repairAfterPowerCut(tearLastWrite); !errors.Is(err, errLogKept) {
 		t.Errorf("a log that can be read must be kept, since the group may need it: %v", err)
 	}
+
+	// Here the new member has got no vote, so the group is lost with this log. The member must say what to do.
+	third.kill()
+	until(t, "the leader steps down", func() bool { return !leader.node.IsRoot() })
+	if err := os.Remove(filepath.Join(f.dir, third.cfg.Site, "raft", "raft.db")); err != nil {
+		t.Fatal(err)
+	}
+	third.incarnation++
+	third.start()
+	until(t, "it names the remedy", func() bool { return has(third.node.Waiting(), "if they elect no root, create the group again") })
 }
 
 // TestRepair_RightAfterTheVotersHaveChanged: a city that has just got its second member must not start a group of its
@@ -122,6 +132,20 @@ func testRepairRightAfterTheVotersHaveChanged(t *testing.T) {
 	until(t, "b has a vote", func() bool { return voters(first) == "a b" })
 	time.Sleep(10 * time.Millisecond) // until that is committed
 	if err := first.repairAfterPowerCut(truncate); !errors.Is(err, tree.ErrLogNeeded) {
+		t.Errorf("got %v, want %v", err, tree.ErrLogNeeded)
+	}
+}
+
+// TestRepair_ThirdMemberNeverStarted: a group of two stays one if a third member is only announced.
+func TestRepair_ThirdMemberNeverStarted(t *testing.T) { inWorld(t, testRepairThirdMemberNeverStarted) }
+
+func testRepairThirdMemberNeverStarted(t *testing.T) {
+	f := newFabric(t)
+	hq := f.group("hq", []string{"a", "b"})
+	f.start("a", "b")
+	add(t, hq, f.newcomer("c", hq[0], hq...))
+	time.Sleep(5 * time.Second)
+	if err := hq[0].repairAfterPowerCut(truncate); !errors.Is(err, tree.ErrLogNeeded) {
 		t.Errorf("got %v, want %v", err, tree.ErrLogNeeded)
 	}
 }

@@ -233,7 +233,7 @@ func TestBytesForAFullDiskAreCounted(t *testing.T) {
 }
 
 // A group of three has two voters while it replaces a member. If the next member loses its log right after that, it
-// must not believe that it is in a group of two, and wait for a person.
+// must not wait for a person as if it were in a group of two. Seed 904428 fails that way in version 0.4.0.
 func TestLogsAreLostOneAfterAnother(t *testing.T) {
 	scenario(t, func(s *sim) {
 		province := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "north", groupSpec{registries: 3})
@@ -243,7 +243,7 @@ func TestLogsAreLostOneAfterAnother(t *testing.T) {
 		s.converge()
 		for range 5 {
 			for _, member := range province.sites {
-				member.lose(raftDB, false, between(r, 0, 4*time.Second)) // each outage meets other moments of the timers
+				member.lose(raftDB, false, between(r, 0, 4*time.Second)) // vary the timing of the outages
 			}
 		}
 		s.converge()

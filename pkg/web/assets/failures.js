@@ -222,6 +222,7 @@ export const failures = [
   ["asking the root at %s to join the group: %s", "请求 {0} 处的主节点让它加入该分组：{1}"],
   ["this agent's dataDir has the data of site %s, which was alone in its group: call this site %s again, or stop this agent, move 'raft' and 'store' out of its dataDir, and start it again", "此 Agent 的 dataDir 中是站点 {0} 的数据，该站点曾是其分组的唯一成员：请把此站点改回名称 {1}，或停止此 Agent，把 raft 和 store 移出其 dataDir，再启动它"],
   ["this member has lost its raft log, and no member that answers has one: start the others, or create the group again", "该成员已丢失 raft 日志，且有响应的成员都没有日志：请启动其他成员，或重新创建该分组"],
+  ["this member lost its raft log while a third member was joining: start all members, and if they elect no root, create the group again", "该成员在第三个成员加入期间丢失了 raft 日志：请启动所有成员；如果仍无法完成选举，请重新创建该分组"],
   ["no member that answers knows the root: a majority of members must be up, and raft.members must have the addresses of those that have moved", "有响应的成员均未找到主节点：需要多数成员在线，且 raft.members 包含已迁移成员的新地址"],
   ["two agents claim to be site %s, at %s and at %s", "两个 Agent 都自称是站点 {0}，地址分别为 {1} 和 {2}"],
   ["two agents claim to lead group %s, %s at %s and %s at %s", "两个 Agent 都自称是分组 {0} 的主节点：{1}（{2}）和 {3}（{4}）"],
