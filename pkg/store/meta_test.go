@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"sync"
 	"testing"
@@ -264,7 +265,7 @@ func TestCacheDamaged(t *testing.T) {
 			if err := errors.Join(s.PutManifests(ms...), s.AddBlobs("r", ms[1].Digest)); err != nil {
 				t.Fatal(err)
 			}
-			if got, err := s.Manifest(ms[0].Digest); err != nil || !cmp.Equal(got, ms[0]) {
+			if got, err := s.Manifest(ms[0].Digest); err != nil || !reflect.DeepEqual(got, ms[0]) {
 				t.Fatal(err)
 			}
 			if v, err := s.Value("k"); err != nil || string(v) != "v" {

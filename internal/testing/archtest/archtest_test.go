@@ -336,14 +336,26 @@ func f(time interface{ Now() }) { go f(nil); time.Now(); _ = make(chan int); _ =
 	}
 }
 
+var (
+	positions = token.NewFileSet()
+	// parsed has the *ast.File of each file on disk, because most rules read the whole module.
+	parsed sync.Map
+)
+
+// parse parses src, or the file if src is nil.
 func parse(t *testing.T, file string, src any) (*ast.File, *token.FileSet) {
 	t.Helper()
-	fset := token.NewFileSet()
-	f, err := parser.ParseFile(fset, file, src, parser.ParseComments|parser.SkipObjectResolution)
+	if f, found := parsed.Load(file); found && src == nil {
+		return f.(*ast.File), positions
+	}
+	f, err := parser.ParseFile(positions, file, src, parser.ParseComments|parser.SkipObjectResolution)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return f, fset
+	if src == nil {
+		parsed.Store(file, f)
+	}
+	return f, positions
 }
 
 func importPath(spec *ast.ImportSpec) string {

@@ -31,7 +31,7 @@ func TestCoreTests(t *testing.T) {
 	}
 	for name := range strings.SplitSeq(string(list), "\n") {
 		if name != "" && !strings.HasPrefix(name, "#") && !exists[name] {
-			t.Errorf(".ci/core-tests lists %q, which is no test of pkg/agent or integration", name)
+			t.Errorf(".ci/core-tests lists %q, which is not a test in pkg/agent or integration", name)
 		}
 	}
 }

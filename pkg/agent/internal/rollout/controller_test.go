@@ -209,7 +209,10 @@ func TestRollouts_OfflineAndFrozen(t *testing.T) {
 		if more := f.proposed() - n; more > 0 {
 			t.Errorf("%d proposals after the rollout had ended", more)
 		}
-		time.Sleep(catalog.SettleAfter)
+		f.stop() // a controller would wake up in each second of these days
+		time.Sleep(catalog.SettleAfter - 2*time.Hour)
+		f.elect()
+		time.Sleep(2 * time.Hour)
 		if !f.catalog().Rollout("r1").GetSettled() {
 			t.Error("the rollout was not marked as settled")
 		}
