@@ -11,7 +11,7 @@ can_add() {
 	fi
 }
 
-# need installs the package of a missing program. It has the name of the program, unless a second argument names it.
+# need PROGRAM [PACKAGE] installs a missing program. PACKAGE defaults to PROGRAM.
 need() {
 	if can_add "$1"; then
 		apt-get install -y -qq --no-install-recommends "${2:-$1}" >/dev/null || echo "$1 was not installed" >&2
@@ -29,11 +29,15 @@ if is_selected long; then
 	need haproxy
 	need chromium
 fi
+
+# This package is only unpacked, because it would start a server on all addresses. Its directory is the same in each run,
+# since another PATH makes Go run cached tests again.
+unpacked=${XDG_CACHE_HOME:-$HOME/.cache}/fanout-test/docker-registry
+PATH=$PATH:$unpacked/usr/bin
 if can_add docker-registry; then
-	# It is only unpacked, because the package starts a server on all addresses.
-	(cd "$work" && apt-get download -qq docker-registry && dpkg -x docker-registry_*.deb registry) >/dev/null ||
+	mkdir -p "$unpacked"
+	(cd "$work" && apt-get download -qq docker-registry && dpkg -x docker-registry_*.deb "$unpacked") >/dev/null ||
 		echo "docker-registry was not unpacked" >&2
-	PATH=$PATH:$work/registry/usr/bin
 fi
 command -v jq >/dev/null || skipped "the jq filters in the commands of the manual: jq is not in PATH"
 

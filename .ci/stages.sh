@@ -46,7 +46,7 @@ run_stage() {
 		failed+=" $name"
 	fi
 	case $name in
-	long | processes) cat "$work/$name.skipped" ;;
+	long | processes | deploy) cat "$work/$name.skipped" ;;
 	*) sed '/^[^:]*_Long[:/]/d' "$work/$name.skipped" ;; # -short leaves these to the stage "long"
 	esac >>"$SKIPPED"
 	note_time "$name" "$result" "$began"

@@ -2,7 +2,7 @@
 //
 // A test program logs each file that it opens while its tests run. The go command examines all of these files after the
 // run, and again before the next one. TestMain calls the functions of this package after M.Run, which closes that log.
-// They do nothing if the run is not cached, as with -count.
+// They do nothing if caching is off, as with -count.
 package testcache
 
 import (

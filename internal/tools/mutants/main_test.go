@@ -15,7 +15,7 @@ func TestMutants(t *testing.T) {
 	}
 }
 
-// TestMutants_NoticedByMakeTest: of two packages, make test runs only the core tests.
+// TestMutants_NoticedByMakeTest: in pkg/agent and integration, make test runs only the core tests.
 func TestMutants_NoticedByMakeTest(t *testing.T) {
 	core, err := os.ReadFile("../../../.ci/core-tests")
 	if err != nil {

@@ -84,7 +84,7 @@ type program struct {
 	repeats bool // it has the overlay
 }
 
-// buildFlags need not be those of other builds, since the overlay makes Go compile everything again.
+// buildFlags may differ from those of other builds, since the overlay makes Go compile everything again.
 var buildFlags = []string{
 	// Protobuf varies its messages with a hash of the program, so that must not depend on the directory.
 	"-trimpath",
