@@ -72,8 +72,11 @@ func tempDir(t *testing.T) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	if *logFile == "" {
+		return dir // Go would never reuse the result of a test that has looked at the path below
+	}
 	const same = "/proc/self/cwd"
-	if _, err := os.Stat(same); err != nil || *logFile == "" {
+	if _, err := os.Stat(same); err != nil {
 		return dir
 	}
 	t.Chdir(dir)
