@@ -430,7 +430,12 @@ type PublishRequest struct {
 	// then. An older agent, which would pin the digest of such a ref, finds no ref and returns INVALID_ARGUMENT.
 	ExactRef string `protobuf:"bytes,41,opt,name=exact_ref,json=exactRef,proto3" json:"exact_ref,omitempty"`
 	// goal limits what wait waits for. An older agent ignores it, and waits for every site.
-	Goal          *WaitGoal `protobuf:"bytes,42,opt,name=goal,proto3" json:"goal,omitempty"`
+	Goal *WaitGoal `protobuf:"bytes,42,opt,name=goal,proto3" json:"goal,omitempty"`
+	// failover means that the caller prefers another member, so the push may be in another registry. The agent then asks
+	// the other members before it accepts the image in its own. An older agent ignores it.
+	Failover bool `protobuf:"varint,43,opt,name=failover,proto3" json:"failover,omitempty"`
+	// resumed means that the caller has seen the ref published, and only continues to wait. failover has no effect then.
+	Resumed       bool `protobuf:"varint,44,opt,name=resumed,proto3" json:"resumed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -533,6 +538,20 @@ func (x *PublishRequest) GetGoal() *WaitGoal {
 		return x.Goal
 	}
 	return nil
+}
+
+func (x *PublishRequest) GetFailover() bool {
+	if x != nil {
+		return x.Failover
+	}
+	return false
+}
+
+func (x *PublishRequest) GetResumed() bool {
+	if x != nil {
+		return x.Resumed
+	}
+	return false
 }
 
 // WaitGoal says which sites must have an image. It does not change where the image goes.
@@ -4172,7 +4191,11 @@ func (x *MemberInfo) GetLevel() uint32 {
 
 // VersionRequest is empty.
 type VersionRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// members asks for member_addresses and unavailable, with which a client chooses a member of the group.
+	Members bool `protobuf:"varint,1,opt,name=members,proto3" json:"members,omitempty"`
+	// confirm, with members, lets the agent first check that it reaches a root that still leads.
+	Confirm       bool `protobuf:"varint,2,opt,name=confirm,proto3" json:"confirm,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4207,6 +4230,20 @@ func (*VersionRequest) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
+func (x *VersionRequest) GetMembers() bool {
+	if x != nil {
+		return x.Members
+	}
+	return false
+}
+
+func (x *VersionRequest) GetConfirm() bool {
+	if x != nil {
+		return x.Confirm
+	}
+	return false
+}
+
 // VersionResponse describes the agent.
 type VersionResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4222,7 +4259,12 @@ type VersionResponse struct {
 	FabricAddress string `protobuf:"bytes,5,opt,name=fabric_address,json=fabricAddress,proto3" json:"fabric_address,omitempty"`
 	// machine_time is what the clock of the machine shows. It is set only if the agent neither believes that, nor has
 	// learned the time from another agent.
-	MachineTime   *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=machine_time,json=machineTime,proto3" json:"machine_time,omitempty"`
+	MachineTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=machine_time,json=machineTime,proto3" json:"machine_time,omitempty"`
+	// member_addresses are the fabric addresses of all members of the group. They are empty with unavailable, since
+	// they may be out of date then. An older agent sends none.
+	MemberAddresses []string `protobuf:"bytes,20,rep,name=member_addresses,json=memberAddresses,proto3" json:"member_addresses,omitempty"`
+	// unavailable is why the agent can't answer for its group now. Empty: it can.
+	Unavailable   string `protobuf:"bytes,21,opt,name=unavailable,proto3" json:"unavailable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4297,6 +4339,20 @@ func (x *VersionResponse) GetMachineTime() *timestamppb.Timestamp {
 		return x.MachineTime
 	}
 	return nil
+}
+
+func (x *VersionResponse) GetMemberAddresses() []string {
+	if x != nil {
+		return x.MemberAddresses
+	}
+	return nil
+}
+
+func (x *VersionResponse) GetUnavailable() string {
+	if x != nil {
+		return x.Unavailable
+	}
+	return ""
 }
 
 // AcceptClockRequest is empty.
@@ -7535,7 +7591,11 @@ type StartRolloutRequest struct {
 	// refused.
 	DespiteRollback string `protobuf:"bytes,21,opt,name=despite_rollback,json=despiteRollback,proto3" json:"despite_rollback,omitempty"`
 	// urgent sends the images before all other content.
-	Urgent        bool `protobuf:"varint,30,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	Urgent bool `protobuf:"varint,30,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	// rollout_id is the ID for the new rollout: ten random characters from a-z and 2-7. If the caller has started a
+	// rollout with it, the call returns that one, so it is safe to repeat. Empty: the agent chooses an ID, as an older
+	// one always does.
+	RolloutId     string `protobuf:"bytes,40,opt,name=rollout_id,json=rolloutId,proto3" json:"rollout_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7659,6 +7719,13 @@ func (x *StartRolloutRequest) GetUrgent() bool {
 		return x.Urgent
 	}
 	return false
+}
+
+func (x *StartRolloutRequest) GetRolloutId() string {
+	if x != nil {
+		return x.RolloutId
+	}
+	return ""
 }
 
 // StartRolloutResponse describes the new rollout or, with dry_run, what it would be.
@@ -12012,7 +12079,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vbytes_saved\x18\t \x01(\x03R\n" +
 	"bytesSaved\x121\n" +
 	"\arefusal\x18\n" +
-	" \x01(\v2\x17.fanout.tree.v1.TroubleR\arefusal\"\xbf\x02\n" +
+	" \x01(\v2\x17.fanout.tree.v1.TroubleR\arefusal\"\xf5\x02\n" +
 	"\x0ePublishRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04wait\x18\x02 \x01(\bR\x04wait\x12\x1a\n" +
@@ -12023,7 +12090,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\apin_for\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\x06pinFor\x12\x16\n" +
 	"\x06urgent\x18( \x01(\bR\x06urgent\x12\x1b\n" +
 	"\texact_ref\x18) \x01(\tR\bexactRef\x12-\n" +
-	"\x04goal\x18* \x01(\v2\x19.fanout.admin.v1.WaitGoalR\x04goal\"\x9b\x01\n" +
+	"\x04goal\x18* \x01(\v2\x19.fanout.admin.v1.WaitGoalR\x04goal\x12\x1a\n" +
+	"\bfailover\x18+ \x01(\bR\bfailover\x12\x18\n" +
+	"\aresumed\x18, \x01(\bR\aresumed\"\x9b\x01\n" +
 	"\bWaitGoal\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\tR\x06groups\x12\x1b\n" +
 	"\tmin_sites\x18\x02 \x01(\rR\bminSites\x12\x1f\n" +
@@ -12369,15 +12438,19 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x0efabric_address\x18\x06 \x01(\tR\rfabricAddress\x12\x14\n" +
 	"\x05state\x18\a \x01(\tR\x05state\x12#\n" +
 	"\rregistry_type\x18\b \x01(\tR\fregistryType\x12\x14\n" +
-	"\x05level\x18( \x01(\rR\x05level\"\x10\n" +
-	"\x0eVersionRequest\"\xe9\x01\n" +
+	"\x05level\x18( \x01(\rR\x05level\"D\n" +
+	"\x0eVersionRequest\x12\x18\n" +
+	"\amembers\x18\x01 \x01(\bR\amembers\x12\x18\n" +
+	"\aconfirm\x18\x02 \x01(\bR\aconfirm\"\xb6\x02\n" +
 	"\x0fVersionResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12,\n" +
 	"\x03now\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x03now\x12%\n" +
 	"\x0efabric_address\x18\x05 \x01(\tR\rfabricAddress\x12=\n" +
-	"\fmachine_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vmachineTime\"\x14\n" +
+	"\fmachine_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\vmachineTime\x12)\n" +
+	"\x10member_addresses\x18\x14 \x03(\tR\x0fmemberAddresses\x12 \n" +
+	"\vunavailable\x18\x15 \x01(\tR\vunavailable\"\x14\n" +
 	"\x12AcceptClockRequest\"q\n" +
 	"\x13AcceptClockResponse\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12,\n" +
@@ -12596,7 +12669,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x12\n" +
 	"\x04mend\x18\x04 \x01(\tR\x04mend\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\xfd\x02\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\x9c\x03\n" +
 	"\x13StartRolloutRequest\x12\x12\n" +
 	"\x04refs\x18\x01 \x03(\tR\x04refs\x12\x0e\n" +
 	"\x02as\x18\x02 \x01(\tR\x02as\x12\x0e\n" +
@@ -12612,7 +12685,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\arelease\x18\f \x01(\v2\x1e.fanout.catalog.v1.ReleaseFileR\arelease\x12\x14\n" +
 	"\x05again\x18\x14 \x01(\bR\x05again\x12)\n" +
 	"\x10despite_rollback\x18\x15 \x01(\tR\x0fdespiteRollback\x12\x16\n" +
-	"\x06urgent\x18\x1e \x01(\bR\x06urgent\"\x80\x03\n" +
+	"\x06urgent\x18\x1e \x01(\bR\x06urgent\x12\x1d\n" +
+	"\n" +
+	"rollout_id\x18( \x01(\tR\trolloutId\"\x80\x03\n" +
 	"\x14StartRolloutResponse\x124\n" +
 	"\arollout\x18\x01 \x01(\v2\x1a.fanout.catalog.v1.RolloutR\arollout\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12<\n" +
