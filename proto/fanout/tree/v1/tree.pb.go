@@ -1510,7 +1510,11 @@ func (x *Welcome) GetRelay() string {
 type Parents struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// members are the members that have a registry. Those whose registry works come first.
-	Members       []*ParentMember `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	Members []*ParentMember `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	// all has every member of the group, also witnesses and those that are down. Absent: an older agent.
+	All *GroupAddresses `protobuf:"bytes,2,opt,name=all,proto3" json:"all,omitempty"`
+	// above has the members of the group's own parent, as far as it knows them.
+	Above         *GroupAddresses `protobuf:"bytes,3,opt,name=above,proto3" json:"above,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1552,6 +1556,75 @@ func (x *Parents) GetMembers() []*ParentMember {
 	return nil
 }
 
+func (x *Parents) GetAll() *GroupAddresses {
+	if x != nil {
+		return x.All
+	}
+	return nil
+}
+
+func (x *Parents) GetAbove() *GroupAddresses {
+	if x != nil {
+		return x.Above
+	}
+	return nil
+}
+
+// GroupAddresses says where the members of a group are.
+type GroupAddresses struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group is the path of the group.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// addresses are the fabric addresses of its members, as HOST:PORT.
+	Addresses     []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupAddresses) Reset() {
+	*x = GroupAddresses{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupAddresses) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupAddresses) ProtoMessage() {}
+
+func (x *GroupAddresses) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupAddresses.ProtoReflect.Descriptor instead.
+func (*GroupAddresses) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *GroupAddresses) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *GroupAddresses) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 // ParentMember is a member from which blobs can be fetched.
 type ParentMember struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1569,7 +1642,7 @@ type ParentMember struct {
 
 func (x *ParentMember) Reset() {
 	*x = ParentMember{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1581,7 +1654,7 @@ func (x *ParentMember) String() string {
 func (*ParentMember) ProtoMessage() {}
 
 func (x *ParentMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1594,7 +1667,7 @@ func (x *ParentMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParentMember.ProtoReflect.Descriptor instead.
 func (*ParentMember) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{21}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ParentMember) GetSite() string {
@@ -1659,7 +1732,7 @@ type Records struct {
 
 func (x *Records) Reset() {
 	*x = Records{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1671,7 +1744,7 @@ func (x *Records) String() string {
 func (*Records) ProtoMessage() {}
 
 func (x *Records) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1684,7 +1757,7 @@ func (x *Records) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Records.ProtoReflect.Descriptor instead.
 func (*Records) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{22}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Records) GetRecords() []*v1.Record {
@@ -1792,7 +1865,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1804,7 +1877,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1817,7 +1890,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{23}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Heartbeat) GetPosition() *v1.Position {
@@ -1910,7 +1983,7 @@ type CutOff struct {
 
 func (x *CutOff) Reset() {
 	*x = CutOff{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1922,7 +1995,7 @@ func (x *CutOff) String() string {
 func (*CutOff) ProtoMessage() {}
 
 func (x *CutOff) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1935,7 +2008,7 @@ func (x *CutOff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOff.ProtoReflect.Descriptor instead.
 func (*CutOff) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{24}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CutOff) GetGroup() string {
@@ -1969,7 +2042,7 @@ type Unpublished struct {
 
 func (x *Unpublished) Reset() {
 	*x = Unpublished{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1981,7 +2054,7 @@ func (x *Unpublished) String() string {
 func (*Unpublished) ProtoMessage() {}
 
 func (x *Unpublished) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1994,7 +2067,7 @@ func (x *Unpublished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unpublished.ProtoReflect.Descriptor instead.
 func (*Unpublished) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{25}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Unpublished) GetRefs() []*PendingRef {
@@ -2036,7 +2109,7 @@ type UnreadRegistry struct {
 
 func (x *UnreadRegistry) Reset() {
 	*x = UnreadRegistry{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2048,7 +2121,7 @@ func (x *UnreadRegistry) String() string {
 func (*UnreadRegistry) ProtoMessage() {}
 
 func (x *UnreadRegistry) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2061,7 +2134,7 @@ func (x *UnreadRegistry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnreadRegistry.ProtoReflect.Descriptor instead.
 func (*UnreadRegistry) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{26}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *UnreadRegistry) GetSite() string {
@@ -2113,7 +2186,7 @@ type HealthUpdate struct {
 
 func (x *HealthUpdate) Reset() {
 	*x = HealthUpdate{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2125,7 +2198,7 @@ func (x *HealthUpdate) String() string {
 func (*HealthUpdate) ProtoMessage() {}
 
 func (x *HealthUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2138,7 +2211,7 @@ func (x *HealthUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthUpdate.ProtoReflect.Descriptor instead.
 func (*HealthUpdate) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{27}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *HealthUpdate) GetFull() bool {
@@ -2240,7 +2313,7 @@ type GroupHealth struct {
 
 func (x *GroupHealth) Reset() {
 	*x = GroupHealth{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2252,7 +2325,7 @@ func (x *GroupHealth) String() string {
 func (*GroupHealth) ProtoMessage() {}
 
 func (x *GroupHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2265,7 +2338,7 @@ func (x *GroupHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupHealth.ProtoReflect.Descriptor instead.
 func (*GroupHealth) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GroupHealth) GetGroup() string {
@@ -2554,7 +2627,7 @@ type SiteHealth struct {
 
 func (x *SiteHealth) Reset() {
 	*x = SiteHealth{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2566,7 +2639,7 @@ func (x *SiteHealth) String() string {
 func (*SiteHealth) ProtoMessage() {}
 
 func (x *SiteHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2579,7 +2652,7 @@ func (x *SiteHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteHealth.ProtoReflect.Descriptor instead.
 func (*SiteHealth) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SiteHealth) GetSite() string {
@@ -2948,7 +3021,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2960,7 +3033,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2973,7 +3046,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Deferred) GetLast() uint64 {
@@ -3012,7 +3085,7 @@ type PurgeReport struct {
 
 func (x *PurgeReport) Reset() {
 	*x = PurgeReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3024,7 +3097,7 @@ func (x *PurgeReport) String() string {
 func (*PurgeReport) ProtoMessage() {}
 
 func (x *PurgeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3037,7 +3110,7 @@ func (x *PurgeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeReport.ProtoReflect.Descriptor instead.
 func (*PurgeReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PurgeReport) GetRevision() uint64 {
@@ -3076,7 +3149,7 @@ type OpenPurge struct {
 
 func (x *OpenPurge) Reset() {
 	*x = OpenPurge{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3088,7 +3161,7 @@ func (x *OpenPurge) String() string {
 func (*OpenPurge) ProtoMessage() {}
 
 func (x *OpenPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3101,7 +3174,7 @@ func (x *OpenPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenPurge.ProtoReflect.Descriptor instead.
 func (*OpenPurge) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *OpenPurge) GetRevision() uint64 {
@@ -3137,7 +3210,7 @@ type Shadow struct {
 
 func (x *Shadow) Reset() {
 	*x = Shadow{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3149,7 +3222,7 @@ func (x *Shadow) String() string {
 func (*Shadow) ProtoMessage() {}
 
 func (x *Shadow) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3162,7 +3235,7 @@ func (x *Shadow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shadow.ProtoReflect.Descriptor instead.
 func (*Shadow) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Shadow) GetTakenOver() []string {
@@ -3185,7 +3258,7 @@ type RegistryName struct {
 
 func (x *RegistryName) Reset() {
 	*x = RegistryName{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3197,7 +3270,7 @@ func (x *RegistryName) String() string {
 func (*RegistryName) ProtoMessage() {}
 
 func (x *RegistryName) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3210,7 +3283,7 @@ func (x *RegistryName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryName.ProtoReflect.Descriptor instead.
 func (*RegistryName) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RegistryName) GetMatch() string {
@@ -3240,7 +3313,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3252,7 +3325,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3265,7 +3338,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Disk) GetFree() int64 {
@@ -3346,7 +3419,7 @@ type PendingRef struct {
 
 func (x *PendingRef) Reset() {
 	*x = PendingRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3358,7 +3431,7 @@ func (x *PendingRef) String() string {
 func (*PendingRef) ProtoMessage() {}
 
 func (x *PendingRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3371,7 +3444,7 @@ func (x *PendingRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRef.ProtoReflect.Descriptor instead.
 func (*PendingRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PendingRef) GetSite() string {
@@ -3549,7 +3622,7 @@ type PendingRuns struct {
 
 func (x *PendingRuns) Reset() {
 	*x = PendingRuns{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3561,7 +3634,7 @@ func (x *PendingRuns) String() string {
 func (*PendingRuns) ProtoMessage() {}
 
 func (x *PendingRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3574,7 +3647,7 @@ func (x *PendingRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRuns.ProtoReflect.Descriptor instead.
 func (*PendingRuns) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PendingRuns) GetRuns() []uint32 {
@@ -3670,7 +3743,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3682,7 +3755,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3695,7 +3768,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Trouble) GetCause() string {
@@ -3784,7 +3857,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3796,7 +3869,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3809,7 +3882,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -3876,7 +3949,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3888,7 +3961,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3901,7 +3974,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -3941,7 +4014,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3953,7 +4026,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3966,7 +4039,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -4007,7 +4080,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4019,7 +4092,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4032,7 +4105,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Checksums) GetId() string {
@@ -4074,7 +4147,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4086,7 +4159,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4099,7 +4172,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -4138,14 +4211,18 @@ type Roster struct {
 	// cloned describes several agents that claim to be one member of this group. Empty: none are known.
 	Cloned string `protobuf:"bytes,60,opt,name=cloned,proto3" json:"cloned,omitempty"`
 	// senders are the members that share the budget for the group's children now: see SiteHealth.sending.
-	Senders       []string `protobuf:"bytes,70,rep,name=senders,proto3" json:"senders,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Senders []string `protobuf:"bytes,70,rep,name=senders,proto3" json:"senders,omitempty"`
+	// known_parents has all members of the parent group, at the addresses at which the leader reaches them.
+	KnownParents *GroupAddresses `protobuf:"bytes,90,opt,name=known_parents,json=knownParents,proto3" json:"known_parents,omitempty"`
+	// known_fallbacks is the same for the fallback parent.
+	KnownFallbacks *GroupAddresses `protobuf:"bytes,91,opt,name=known_fallbacks,json=knownFallbacks,proto3" json:"known_fallbacks,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4157,7 +4234,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4170,7 +4247,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -4257,6 +4334,20 @@ func (x *Roster) GetSenders() []string {
 	return nil
 }
 
+func (x *Roster) GetKnownParents() *GroupAddresses {
+	if x != nil {
+		return x.KnownParents
+	}
+	return nil
+}
+
+func (x *Roster) GetKnownFallbacks() *GroupAddresses {
+	if x != nil {
+		return x.KnownFallbacks
+	}
+	return nil
+}
+
 // ProposeRequest sends changes to the leader.
 type ProposeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4272,7 +4363,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4284,7 +4375,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4297,7 +4388,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -4332,7 +4423,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4344,7 +4435,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4357,7 +4448,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -4385,7 +4476,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4397,7 +4488,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4410,7 +4501,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -4450,7 +4541,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4462,7 +4553,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4475,7 +4566,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
 }
 
 // IdentifyResponse identifies an agent.
@@ -4513,7 +4604,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4525,7 +4616,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4538,7 +4629,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -4654,7 +4745,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4666,7 +4757,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4679,7 +4770,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -4788,7 +4879,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4800,7 +4891,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4813,7 +4904,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -4839,7 +4930,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4851,7 +4942,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4864,7 +4955,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -4899,7 +4990,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4911,7 +5002,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4924,7 +5015,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -4951,7 +5042,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4963,7 +5054,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4976,7 +5067,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -5107,9 +5198,14 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\tancestors\x18\x04 \x03(\v2\x1b.fanout.catalog.v1.AncestorR\tancestors\x121\n" +
 	"\aparents\x18\x05 \x01(\v2\x17.fanout.tree.v1.ParentsR\aparents\x12#\n" +
 	"\rforeign_epoch\x18\x06 \x01(\bR\fforeignEpoch\x12\x14\n" +
-	"\x05relay\x18\a \x01(\tR\x05relay\"A\n" +
+	"\x05relay\x18\a \x01(\tR\x05relay\"\xa9\x01\n" +
 	"\aParents\x126\n" +
-	"\amembers\x18\x01 \x03(\v2\x1c.fanout.tree.v1.ParentMemberR\amembers\"u\n" +
+	"\amembers\x18\x01 \x03(\v2\x1c.fanout.tree.v1.ParentMemberR\amembers\x120\n" +
+	"\x03all\x18\x02 \x01(\v2\x1e.fanout.tree.v1.GroupAddressesR\x03all\x124\n" +
+	"\x05above\x18\x03 \x01(\v2\x1e.fanout.tree.v1.GroupAddressesR\x05above\"D\n" +
+	"\x0eGroupAddresses\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1c\n" +
+	"\taddresses\x18\x02 \x03(\tR\taddresses\"u\n" +
 	"\fParentMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12%\n" +
 	"\x0efabric_address\x18\x02 \x01(\tR\rfabricAddress\x12\x16\n" +
@@ -5345,7 +5441,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x06R\x05value:\x028\x01\"@\n" +
 	"\x0eFollowResponse\x12.\n" +
-	"\x06roster\x18\x01 \x01(\v2\x16.fanout.tree.v1.RosterR\x06roster\"\xdc\x03\n" +
+	"\x06roster\x18\x01 \x01(\v2\x16.fanout.tree.v1.RosterR\x06roster\"\xea\x04\n" +
 	"\x06Roster\x12\x18\n" +
 	"\acarrier\x18\x01 \x01(\tR\acarrier\x126\n" +
 	"\amembers\x18\x02 \x03(\v2\x1c.fanout.tree.v1.ParentMemberR\amembers\x126\n" +
@@ -5358,7 +5454,9 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05split\x18) \x01(\tR\x05split\x12+\n" +
 	"\x05trust\x182 \x01(\v2\x15.fanout.tree.v1.TrustR\x05trust\x12\x16\n" +
 	"\x06cloned\x18< \x01(\tR\x06cloned\x12\x18\n" +
-	"\asenders\x18F \x03(\tR\asenders\"o\n" +
+	"\asenders\x18F \x03(\tR\asenders\x12C\n" +
+	"\rknown_parents\x18Z \x01(\v2\x1e.fanout.tree.v1.GroupAddressesR\fknownParents\x12G\n" +
+	"\x0fknown_fallbacks\x18[ \x01(\v2\x1e.fanout.tree.v1.GroupAddressesR\x0eknownFallbacks\"o\n" +
 	"\x0eProposeRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x123\n" +
@@ -5442,7 +5540,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*ReportDownRequest)(nil),     // 0: fanout.tree.v1.ReportDownRequest
 	(*ReportDownResponse)(nil),    // 1: fanout.tree.v1.ReportDownResponse
@@ -5465,195 +5563,200 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*Redirect)(nil),              // 18: fanout.tree.v1.Redirect
 	(*Welcome)(nil),               // 19: fanout.tree.v1.Welcome
 	(*Parents)(nil),               // 20: fanout.tree.v1.Parents
-	(*ParentMember)(nil),          // 21: fanout.tree.v1.ParentMember
-	(*Records)(nil),               // 22: fanout.tree.v1.Records
-	(*Heartbeat)(nil),             // 23: fanout.tree.v1.Heartbeat
-	(*CutOff)(nil),                // 24: fanout.tree.v1.CutOff
-	(*Unpublished)(nil),           // 25: fanout.tree.v1.Unpublished
-	(*UnreadRegistry)(nil),        // 26: fanout.tree.v1.UnreadRegistry
-	(*HealthUpdate)(nil),          // 27: fanout.tree.v1.HealthUpdate
-	(*GroupHealth)(nil),           // 28: fanout.tree.v1.GroupHealth
-	(*SiteHealth)(nil),            // 29: fanout.tree.v1.SiteHealth
-	(*Deferred)(nil),              // 30: fanout.tree.v1.Deferred
-	(*PurgeReport)(nil),           // 31: fanout.tree.v1.PurgeReport
-	(*OpenPurge)(nil),             // 32: fanout.tree.v1.OpenPurge
-	(*Shadow)(nil),                // 33: fanout.tree.v1.Shadow
-	(*RegistryName)(nil),          // 34: fanout.tree.v1.RegistryName
-	(*Disk)(nil),                  // 35: fanout.tree.v1.Disk
-	(*PendingRef)(nil),            // 36: fanout.tree.v1.PendingRef
-	(*PendingRuns)(nil),           // 37: fanout.tree.v1.PendingRuns
-	(*Trouble)(nil),               // 38: fanout.tree.v1.Trouble
-	(*BlobProgress)(nil),          // 39: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 40: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 41: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 42: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 43: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 44: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 45: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 46: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 47: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 48: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 49: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 50: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 51: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 52: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 53: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 54: fanout.tree.v1.RaftReply
-	nil,                           // 55: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 56: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 57: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 58: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 59: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 60: fanout.catalog.v1.Record
-	(*v1.Access)(nil),             // 61: fanout.catalog.v1.Access
-	(*v1.Position)(nil),           // 62: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 63: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 64: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 65: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 66: fanout.catalog.v1.Partial
-	(*v1.Ancestor)(nil),           // 67: fanout.catalog.v1.Ancestor
-	(*v11.Manifest)(nil),          // 68: fanout.transfer.v1.Manifest
-	(*timestamppb.Timestamp)(nil), // 69: google.protobuf.Timestamp
-	(*v1.Freeze)(nil),             // 70: fanout.catalog.v1.Freeze
-	(*durationpb.Duration)(nil),   // 71: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 72: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 73: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 74: fanout.catalog.v1.RateOverride
-	(*v1.GroupValues)(nil),        // 75: fanout.catalog.v1.GroupValues
-	(v11.DeltaStep)(0),            // 76: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 77: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 78: fanout.catalog.v1.Change
+	(*GroupAddresses)(nil),        // 21: fanout.tree.v1.GroupAddresses
+	(*ParentMember)(nil),          // 22: fanout.tree.v1.ParentMember
+	(*Records)(nil),               // 23: fanout.tree.v1.Records
+	(*Heartbeat)(nil),             // 24: fanout.tree.v1.Heartbeat
+	(*CutOff)(nil),                // 25: fanout.tree.v1.CutOff
+	(*Unpublished)(nil),           // 26: fanout.tree.v1.Unpublished
+	(*UnreadRegistry)(nil),        // 27: fanout.tree.v1.UnreadRegistry
+	(*HealthUpdate)(nil),          // 28: fanout.tree.v1.HealthUpdate
+	(*GroupHealth)(nil),           // 29: fanout.tree.v1.GroupHealth
+	(*SiteHealth)(nil),            // 30: fanout.tree.v1.SiteHealth
+	(*Deferred)(nil),              // 31: fanout.tree.v1.Deferred
+	(*PurgeReport)(nil),           // 32: fanout.tree.v1.PurgeReport
+	(*OpenPurge)(nil),             // 33: fanout.tree.v1.OpenPurge
+	(*Shadow)(nil),                // 34: fanout.tree.v1.Shadow
+	(*RegistryName)(nil),          // 35: fanout.tree.v1.RegistryName
+	(*Disk)(nil),                  // 36: fanout.tree.v1.Disk
+	(*PendingRef)(nil),            // 37: fanout.tree.v1.PendingRef
+	(*PendingRuns)(nil),           // 38: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 39: fanout.tree.v1.Trouble
+	(*BlobProgress)(nil),          // 40: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 41: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 42: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 43: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 44: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 45: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 46: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 47: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 48: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 49: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 50: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 51: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 52: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 53: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 54: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 55: fanout.tree.v1.RaftReply
+	nil,                           // 56: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 57: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 58: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 59: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 60: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 61: fanout.catalog.v1.Record
+	(*v1.Access)(nil),             // 62: fanout.catalog.v1.Access
+	(*v1.Position)(nil),           // 63: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 64: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 65: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 66: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 67: fanout.catalog.v1.Partial
+	(*v1.Ancestor)(nil),           // 68: fanout.catalog.v1.Ancestor
+	(*v11.Manifest)(nil),          // 69: fanout.transfer.v1.Manifest
+	(*timestamppb.Timestamp)(nil), // 70: google.protobuf.Timestamp
+	(*v1.Freeze)(nil),             // 71: fanout.catalog.v1.Freeze
+	(*durationpb.Duration)(nil),   // 72: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 73: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 74: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 75: fanout.catalog.v1.RateOverride
+	(*v1.GroupValues)(nil),        // 76: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 77: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 78: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 79: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	38,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
-	60,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	60,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	61,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
-	60,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
+	39,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
+	61,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	61,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	62,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
+	61,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
 	12,  // 5: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
 	15,  // 6: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
 	16,  // 7: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
-	27,  // 8: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	62,  // 9: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	63,  // 10: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	55,  // 11: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	64,  // 12: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	65,  // 13: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	66,  // 14: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	62,  // 15: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	28,  // 8: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	63,  // 9: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	64,  // 10: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	56,  // 11: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	65,  // 12: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	66,  // 13: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	67,  // 14: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	63,  // 15: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
 	18,  // 16: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
 	19,  // 17: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
-	22,  // 18: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
-	23,  // 19: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
+	23,  // 18: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
+	24,  // 19: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
 	20,  // 20: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	62,  // 21: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	67,  // 22: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	63,  // 21: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	68,  // 22: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	20,  // 23: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	21,  // 24: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	60,  // 25: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	68,  // 26: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	62,  // 27: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	63,  // 28: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	62,  // 29: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	69,  // 30: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	70,  // 31: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
-	24,  // 32: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
-	25,  // 33: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	61,  // 34: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
-	6,   // 35: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	71,  // 36: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	69,  // 37: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	36,  // 38: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
-	26,  // 39: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	69,  // 40: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
-	28,  // 41: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
-	29,  // 42: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	36,  // 43: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	40,  // 44: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	62,  // 45: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	56,  // 46: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	69,  // 47: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	63,  // 48: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	72,  // 49: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	70,  // 50: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	69,  // 51: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	63,  // 52: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	73,  // 53: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	74,  // 54: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	75,  // 55: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	69,  // 56: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	35,  // 57: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	35,  // 58: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	69,  // 59: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	69,  // 60: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	69,  // 61: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	69,  // 62: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	63,  // 63: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	69,  // 64: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	38,  // 65: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	34,  // 66: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	69,  // 67: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	33,  // 68: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	69,  // 69: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	31,  // 70: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	30,  // 71: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	38,  // 72: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	32,  // 73: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	38,  // 74: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	69,  // 75: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	69,  // 76: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	38,  // 77: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	39,  // 78: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	37,  // 79: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	69,  // 80: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	76,  // 81: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	77,  // 82: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	27,  // 83: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	42,  // 84: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	57,  // 85: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	44,  // 86: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	21,  // 87: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	21,  // 88: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	24,  // 89: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	25,  // 90: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	42,  // 91: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 92: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	78,  // 93: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	47,  // 94: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	60,  // 95: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	58,  // 96: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	59,  // 97: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	51,  // 98: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	48,  // 99: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	52,  // 100: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	77,  // 101: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	49,  // 102: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	53,  // 103: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	14,  // 104: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	41,  // 105: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	45,  // 106: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 107: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 108: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 109: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	48,  // 110: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 111: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 112: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 113: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 114: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	43,  // 115: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	46,  // 116: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 117: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 118: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 119: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	49,  // 120: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 121: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 122: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 123: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	114, // [114:124] is the sub-list for method output_type
-	104, // [104:114] is the sub-list for method input_type
-	104, // [104:104] is the sub-list for extension type_name
-	104, // [104:104] is the sub-list for extension extendee
-	0,   // [0:104] is the sub-list for field type_name
+	22,  // 24: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
+	21,  // 25: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 26: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
+	61,  // 27: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	69,  // 28: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	63,  // 29: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	64,  // 30: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	63,  // 31: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	70,  // 32: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	71,  // 33: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	25,  // 34: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 35: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
+	62,  // 36: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	6,   // 37: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
+	72,  // 38: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	70,  // 39: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	37,  // 40: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	27,  // 41: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	70,  // 42: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	29,  // 43: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
+	30,  // 44: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
+	37,  // 45: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	41,  // 46: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	63,  // 47: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	57,  // 48: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	70,  // 49: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	64,  // 50: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	73,  // 51: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	71,  // 52: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	70,  // 53: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	64,  // 54: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	74,  // 55: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	75,  // 56: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	76,  // 57: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	70,  // 58: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	36,  // 59: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	36,  // 60: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	70,  // 61: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	70,  // 62: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	70,  // 63: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	70,  // 64: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	64,  // 65: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	70,  // 66: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	39,  // 67: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	35,  // 68: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	70,  // 69: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	34,  // 70: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	70,  // 71: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	32,  // 72: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	31,  // 73: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	39,  // 74: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	33,  // 75: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	39,  // 76: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	70,  // 77: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	70,  // 78: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	39,  // 79: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	40,  // 80: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	38,  // 81: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	70,  // 82: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	77,  // 83: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	78,  // 84: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	28,  // 85: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	43,  // 86: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	58,  // 87: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	45,  // 88: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	22,  // 89: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	22,  // 90: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	25,  // 91: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 92: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	43,  // 93: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 94: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	21,  // 95: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 96: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	79,  // 97: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	48,  // 98: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	61,  // 99: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	59,  // 100: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	60,  // 101: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	52,  // 102: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	49,  // 103: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	53,  // 104: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	78,  // 105: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	50,  // 106: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	54,  // 107: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	14,  // 108: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	42,  // 109: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	46,  // 110: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 111: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 112: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 113: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	49,  // 114: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 115: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 116: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 117: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 118: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	44,  // 119: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	47,  // 120: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 121: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 122: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 123: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	50,  // 124: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 125: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 126: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 127: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	118, // [118:128] is the sub-list for method output_type
+	108, // [108:118] is the sub-list for method input_type
+	108, // [108:108] is the sub-list for extension type_name
+	108, // [108:108] is the sub-list for extension extendee
+	0,   // [0:108] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -5678,8 +5781,8 @@ func file_fanout_tree_v1_tree_proto_init() {
 		(*AttachResponse_Heartbeat)(nil),
 		(*AttachResponse_Parents)(nil),
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[22].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[50].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[23].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[51].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -5690,7 +5793,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   60,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
