@@ -150,6 +150,13 @@ func (a *authenticator) isHarbor(challenge *transport.Challenge) bool {
 	return a.harbor || challenge.Parameters["service"] == "harbor-registry"
 }
 
+// knownAsHarbor is isHarbor for the last challenge, if there is one.
+func (a *authenticator) knownAsHarbor() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.harbor || a.challenge != nil && a.isHarbor(a.challenge)
+}
+
 func (a *authenticator) ping(ctx context.Context) (*transport.Challenge, error) {
 	a.mu.Lock()
 	challenge := a.challenge

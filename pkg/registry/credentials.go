@@ -3,6 +3,7 @@ package registry
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -11,13 +12,28 @@ import (
 	"github.com/google/go-containerregistry/pkg/name"
 )
 
+// loginWaits are the times for which a password is not sent after the first, second and later refusals in a row.
+type loginWaits struct {
+	// early comes first if the password has worked before, since whatever checks it may only be restarting.
+	early []time.Duration
+	// usual follows. Its last time repeats.
+	usual []time.Duration
+}
+
+var (
+	// userWaits allow four logins in half an hour. Directories typically lock an account after five.
+	userWaits = loginWaits{
+		early: []time.Duration{20 * time.Second},
+		usual: []time.Duration{5 * time.Minute, 10 * time.Minute, 15 * time.Minute},
+	}
+	// robotWaits are for a robot account of Harbor, which is never locked.
+	robotWaits = loginWaits{
+		early: []time.Duration{5 * time.Second, 20 * time.Second},
+		usual: []time.Duration{time.Minute},
+	}
+)
+
 const (
-	// firstLoginWait and maxLoginWait are how long a refused password is not sent again. Directories lock an
-	// account after some failed logins, typically five within half an hour.
-	firstLoginWait = 5 * time.Minute
-	maxLoginWait   = 15 * time.Minute
-	// robotLoginWait is the same for a robot account of Harbor, which is never locked.
-	robotLoginWait = time.Minute
 	// deniedWait is the minimum time between two logins that check whether a 403 is about the password: most
 	// are about missing rights.
 	deniedWait = 5 * time.Minute
@@ -51,6 +67,11 @@ type credentials struct {
 	refusal         *Error
 	refusals        int
 	until, nextLoad time.Time
+	// worked reports whether config was ever accepted.
+	worked bool
+	// nextProbe and retriedEarly are for a refusal during an outage of Harbor; see checkOutage.
+	nextProbe    time.Time
+	retriedEarly bool
 	// tried is what written returned before the last login.
 	tried time.Time
 	// denied is when a 403 last led to a login with config.
@@ -126,6 +147,7 @@ func (c *credentials) set(config authn.AuthConfig) (changed bool) {
 	c.config = config
 	c.generation++
 	c.accepted, c.refusal, c.refusals, c.denied = 0, nil, 0, time.Time{}
+	c.worked, c.retriedEarly = false, false
 	c.secrets.add(config)
 	return changed
 }
@@ -208,26 +230,41 @@ func (c *credentials) accept(s loginState) {
 	defer c.mu.Unlock()
 	if c.generation == s.generation {
 		c.accepted, c.refusals = max(c.accepted, s.logins), 0
+		c.worked, c.retriedEarly = true, false
 	}
 }
 
-// refuse records a refused login, and returns the error for all requests until the next one.
-func (c *credentials) refuse(s loginState, e *Error) *Error {
+// refuse records a refused login, and returns the error for all requests until the next one. kind is
+// ErrUnauthorized, or ErrUnavailable if the registry could not check the credentials.
+func (c *credentials) refuse(s loginState, e *Error, kind error) *Error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	refusal := *e
-	refusal.kind = ErrUnauthorized
-	if c.generation == s.generation {
-		wait := min(firstLoginWait<<min(c.refusals, 8), maxLoginWait)
-		if c.robot {
-			wait = robotLoginWait
-		}
-		c.refusals++
-		c.until = time.Now().Add(wait)
-		refusal.NextLogin = c.until
-		c.accepted, c.refusal = 0, &refusal
+	refusal.kind = kind
+	if c.generation != s.generation {
+		return &refusal
 	}
+	c.until = time.Now().Add(c.nextWait())
+	c.nextProbe = time.Now().Add(probeEvery)
+	if kind == ErrUnauthorized {
+		refusal.NextLogin = c.until
+	}
+	c.refusals++
+	c.accepted, c.refusal = 0, &refusal
 	return &refusal
+}
+
+// nextWait returns how long the credentials are not sent after another refusal. c.mu is held.
+func (c *credentials) nextWait() time.Duration {
+	account := userWaits
+	if c.robot {
+		account = robotWaits
+	}
+	waits := account.usual
+	if c.worked {
+		waits = slices.Concat(account.early, account.usual)
+	}
+	return waits[min(c.refusals, len(waits)-1)]
 }
 
 // mayBeRefused reports whether a request may have been refused because of the credentials, so that a login

@@ -12,6 +12,7 @@ var errLogins = errors.New("the login was cancelled")
 // attempt sends a request with accepted credentials, and repeats it if it is refused and the credentials have
 // changed.
 func (c *Client) attempt(ctx context.Context, in call) (*http.Response, error) {
+	c.checkOutage(ctx)
 	after := 0
 	if in.fresh {
 		after = c.auth.creds.started()
@@ -43,9 +44,9 @@ func (c *Client) attempt(ctx context.Context, in call) (*http.Response, error) {
 		if !e.password && c.auth.tokenProves() {
 			return nil, e // the token was new, so the credentials are valid
 		}
-		// A login distinguishes a refused password from a missing right, a token that is not valid yet and,
-		// in Harbor, a missing project.
-		if _, err := c.login(ctx, in, s.logins); errors.Is(err, ErrUnauthorized) {
+		// A login distinguishes a refused password from an outage, a missing right, a token that is not valid
+		// yet and, in Harbor, a missing project.
+		if _, err := c.login(ctx, in, s.logins); errors.Is(err, ErrUnauthorized) || errors.Is(err, ErrUnavailable) {
 			return nil, err
 		}
 		if again := c.harborRefusal(ctx, in, e); again {
@@ -110,11 +111,21 @@ func (c *Client) tryLogin(ctx context.Context) error {
 			c.log.Warn("reading the registry's credentials again", "error", loadErr)
 		}
 		if !changed || again {
-			c.auth.forget()
-			return c.auth.creds.refuse(s, e)
+			return c.loginRefused(ctx, s, e)
 		}
 		c.auth.forget()
 	}
+}
+
+// loginRefused records that the registry has refused a login, and returns the reason.
+func (c *Client) loginRefused(ctx context.Context, s loginState, e *Error) error {
+	defer c.auth.forget()
+	if c.auth.knownAsHarbor() {
+		if outage := c.probeHarbor(ctx); outage != nil {
+			return c.auth.creds.refuse(s, outage, ErrUnavailable)
+		}
+	}
+	return c.auth.creds.refuse(s, e, ErrUnauthorized)
 }
 
 // showCredentials sends the credentials to the registry or its token service.

@@ -1,0 +1,69 @@
+package registry
+
+import (
+	"context"
+	"net/http"
+	"time"
+)
+
+const (
+	// probeEvery is the minimum time between two probes of a Harbor that can't check passwords.
+	probeEvery = time.Second
+	// probeTimeout bounds one probe.
+	probeTimeout = 5 * time.Second
+)
+
+// probeHarbor returns an error if Harbor can't check passwords now. Without its database, it answers 401 to the
+// right password. The probe lists a public project, which needs the database but no password. Harbor's own health
+// check would not do, since its result is ten seconds old.
+func (c *Client) probeHarbor(ctx context.Context) *Error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	target := *c.base
+	target.Path, target.RawQuery = harborAPI+"/projects", "page_size=1&with_detail=false"
+	outage := &Error{Op: string(OpLogin), kind: ErrUnavailable,
+		Message: "Harbor can't check passwords now; its database may be down"}
+	resp, err := c.auth.out.RoundTrip(call{method: http.MethodGet}.request(ctx, &target))
+	if err != nil {
+		return outage
+	}
+	closeBody(resp)
+	if resp.StatusCode < http.StatusInternalServerError || resp.StatusCode == http.StatusNotImplemented {
+		return nil
+	}
+	outage.Status = resp.StatusCode
+	return outage
+}
+
+// checkOutage allows the next login at once if the last one failed in an outage of Harbor that is over.
+func (c *Client) checkOutage(ctx context.Context) {
+	if c.auth.creds.startProbe() && c.probeHarbor(ctx) == nil {
+		c.auth.creds.endOutage()
+	}
+}
+
+// startProbe reports whether the caller should probe Harbor now.
+func (c *credentials) startProbe() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.mayRetryEarly() || time.Now().Before(c.nextProbe) {
+		return false
+	}
+	c.nextProbe = time.Now().Add(probeEvery)
+	return true
+}
+
+// endOutage ends the wait for the next login.
+func (c *credentials) endOutage() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mayRetryEarly() {
+		c.until, c.retriedEarly = time.Now(), true
+	}
+}
+
+// mayRetryEarly reports whether the end of an outage would end the wait for the next login. That happens only once
+// until a login succeeds. Otherwise a Harbor that fails now and then would get a wrong password often. c.mu is held.
+func (c *credentials) mayRetryEarly() bool {
+	return c.refusal != nil && c.refusal.kind == ErrUnavailable && !c.retriedEarly
+}
