@@ -7412,7 +7412,9 @@ type DoctorResponse struct {
 	Checks []*Check `protobuf:"bytes,3,rep,name=checks,proto3" json:"checks,omitempty"`
 	// settings are checksums of the settings that must be equal at all members of the group and are not in its catalog,
 	// by key. Empty: the agent does not report them.
-	Settings      map[string]string `protobuf:"bytes,10,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Settings map[string]string `protobuf:"bytes,10,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// essentials are those that apply to this member. Empty: none does, or the agent does not report them.
+	Essentials    []*Essential `protobuf:"bytes,11,rep,name=essentials,proto3" json:"essentials,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7475,6 +7477,95 @@ func (x *DoctorResponse) GetSettings() map[string]string {
 	return nil
 }
 
+func (x *DoctorResponse) GetEssentials() []*Essential {
+	if x != nil {
+		return x.Essentials
+	}
+	return nil
+}
+
+// Essential is something that each member needs on its own machine, so that the group can lose any other machine.
+type Essential struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// name is that of the check that reports a difference between members, such as "backup".
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// version is 0 if the member lacks it. A higher one is newer.
+	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	// checksum of its content. Members with the same checksum are equal, whatever their versions. Empty: there is none.
+	Checksum string `protobuf:"bytes,3,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	// problem describes what is wrong if another member has a higher version. "{site}" stands for that member.
+	Problem string `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
+	// mend is how to fix that, with the same placeholder.
+	Mend          string `protobuf:"bytes,5,opt,name=mend,proto3" json:"mend,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Essential) Reset() {
+	*x = Essential{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Essential) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Essential) ProtoMessage() {}
+
+func (x *Essential) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Essential.ProtoReflect.Descriptor instead.
+func (*Essential) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+}
+
+func (x *Essential) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Essential) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *Essential) GetChecksum() string {
+	if x != nil {
+		return x.Checksum
+	}
+	return ""
+}
+
+func (x *Essential) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *Essential) GetMend() string {
+	if x != nil {
+		return x.Mend
+	}
+	return ""
+}
+
 // Check is the result of one check.
 type Check struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7494,7 +7585,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7506,7 +7597,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[83]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7519,7 +7610,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Check) GetName() string {
@@ -7602,7 +7693,7 @@ type StartRolloutRequest struct {
 
 func (x *StartRolloutRequest) Reset() {
 	*x = StartRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7614,7 +7705,7 @@ func (x *StartRolloutRequest) String() string {
 func (*StartRolloutRequest) ProtoMessage() {}
 
 func (x *StartRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[84]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7627,7 +7718,7 @@ func (x *StartRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRolloutRequest.ProtoReflect.Descriptor instead.
 func (*StartRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *StartRolloutRequest) GetRefs() []string {
@@ -7752,7 +7843,7 @@ type StartRolloutResponse struct {
 
 func (x *StartRolloutResponse) Reset() {
 	*x = StartRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7764,7 +7855,7 @@ func (x *StartRolloutResponse) String() string {
 func (*StartRolloutResponse) ProtoMessage() {}
 
 func (x *StartRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[85]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7777,7 +7868,7 @@ func (x *StartRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRolloutResponse.ProtoReflect.Descriptor instead.
 func (*StartRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *StartRolloutResponse) GetRollout() *v11.Rollout {
@@ -7848,7 +7939,7 @@ type SupersededRollout struct {
 
 func (x *SupersededRollout) Reset() {
 	*x = SupersededRollout{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7860,7 +7951,7 @@ func (x *SupersededRollout) String() string {
 func (*SupersededRollout) ProtoMessage() {}
 
 func (x *SupersededRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[86]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7873,7 +7964,7 @@ func (x *SupersededRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SupersededRollout.ProtoReflect.Descriptor instead.
 func (*SupersededRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *SupersededRollout) GetId() string {
@@ -7929,7 +8020,7 @@ type ImageVersion struct {
 
 func (x *ImageVersion) Reset() {
 	*x = ImageVersion{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7941,7 +8032,7 @@ func (x *ImageVersion) String() string {
 func (*ImageVersion) ProtoMessage() {}
 
 func (x *ImageVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[87]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7954,7 +8045,7 @@ func (x *ImageVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageVersion.ProtoReflect.Descriptor instead.
 func (*ImageVersion) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ImageVersion) GetDigest() string {
@@ -8000,7 +8091,7 @@ type VersionChange struct {
 
 func (x *VersionChange) Reset() {
 	*x = VersionChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8012,7 +8103,7 @@ func (x *VersionChange) String() string {
 func (*VersionChange) ProtoMessage() {}
 
 func (x *VersionChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[88]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8025,7 +8116,7 @@ func (x *VersionChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionChange.ProtoReflect.Descriptor instead.
 func (*VersionChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *VersionChange) GetRef() string {
@@ -8072,7 +8163,7 @@ type RolledBack struct {
 
 func (x *RolledBack) Reset() {
 	*x = RolledBack{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8084,7 +8175,7 @@ func (x *RolledBack) String() string {
 func (*RolledBack) ProtoMessage() {}
 
 func (x *RolledBack) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[89]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8097,7 +8188,7 @@ func (x *RolledBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolledBack.ProtoReflect.Descriptor instead.
 func (*RolledBack) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *RolledBack) GetRef() string {
@@ -8181,7 +8272,7 @@ type PreflightSite struct {
 
 func (x *PreflightSite) Reset() {
 	*x = PreflightSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8193,7 +8284,7 @@ func (x *PreflightSite) String() string {
 func (*PreflightSite) ProtoMessage() {}
 
 func (x *PreflightSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[90]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8206,7 +8297,7 @@ func (x *PreflightSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreflightSite.ProtoReflect.Descriptor instead.
 func (*PreflightSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *PreflightSite) GetSite() string {
@@ -8290,7 +8381,7 @@ type RegistryAuthorityRequest struct {
 
 func (x *RegistryAuthorityRequest) Reset() {
 	*x = RegistryAuthorityRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8302,7 +8393,7 @@ func (x *RegistryAuthorityRequest) String() string {
 func (*RegistryAuthorityRequest) ProtoMessage() {}
 
 func (x *RegistryAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[91]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8315,7 +8406,7 @@ func (x *RegistryAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*RegistryAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *RegistryAuthorityRequest) GetSite() string {
@@ -8336,7 +8427,7 @@ type RegistryAuthorityResponse struct {
 
 func (x *RegistryAuthorityResponse) Reset() {
 	*x = RegistryAuthorityResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8348,7 +8439,7 @@ func (x *RegistryAuthorityResponse) String() string {
 func (*RegistryAuthorityResponse) ProtoMessage() {}
 
 func (x *RegistryAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[92]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8361,7 +8452,7 @@ func (x *RegistryAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*RegistryAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RegistryAuthorityResponse) GetCertificates() [][]byte {
@@ -8384,7 +8475,7 @@ type ReadyRequest struct {
 
 func (x *ReadyRequest) Reset() {
 	*x = ReadyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8396,7 +8487,7 @@ func (x *ReadyRequest) String() string {
 func (*ReadyRequest) ProtoMessage() {}
 
 func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[93]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8409,7 +8500,7 @@ func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyRequest.ProtoReflect.Descriptor instead.
 func (*ReadyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ReadyRequest) GetSite() string {
@@ -8446,7 +8537,7 @@ type Need struct {
 
 func (x *Need) Reset() {
 	*x = Need{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8458,7 +8549,7 @@ func (x *Need) String() string {
 func (*Need) ProtoMessage() {}
 
 func (x *Need) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[94]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8471,7 +8562,7 @@ func (x *Need) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Need.ProtoReflect.Descriptor instead.
 func (*Need) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Need) GetRepository() string {
@@ -8531,7 +8622,7 @@ type ReadyResponse struct {
 
 func (x *ReadyResponse) Reset() {
 	*x = ReadyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8543,7 +8634,7 @@ func (x *ReadyResponse) String() string {
 func (*ReadyResponse) ProtoMessage() {}
 
 func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[95]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8556,7 +8647,7 @@ func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyResponse.ProtoReflect.Descriptor instead.
 func (*ReadyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ReadyResponse) GetSite() string {
@@ -8619,7 +8710,7 @@ type RolloutsRequest struct {
 
 func (x *RolloutsRequest) Reset() {
 	*x = RolloutsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8631,7 +8722,7 @@ func (x *RolloutsRequest) String() string {
 func (*RolloutsRequest) ProtoMessage() {}
 
 func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[96]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8644,7 +8735,7 @@ func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsRequest.ProtoReflect.Descriptor instead.
 func (*RolloutsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *RolloutsRequest) GetId() string {
@@ -8699,7 +8790,7 @@ type RolloutsResponse struct {
 
 func (x *RolloutsResponse) Reset() {
 	*x = RolloutsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8711,7 +8802,7 @@ func (x *RolloutsResponse) String() string {
 func (*RolloutsResponse) ProtoMessage() {}
 
 func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[97]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8724,7 +8815,7 @@ func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsResponse.ProtoReflect.Descriptor instead.
 func (*RolloutsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *RolloutsResponse) GetRollouts() []*v11.Rollout {
@@ -8784,7 +8875,7 @@ type RolloutSite struct {
 
 func (x *RolloutSite) Reset() {
 	*x = RolloutSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8796,7 +8887,7 @@ func (x *RolloutSite) String() string {
 func (*RolloutSite) ProtoMessage() {}
 
 func (x *RolloutSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[98]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8809,7 +8900,7 @@ func (x *RolloutSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutSite.ProtoReflect.Descriptor instead.
 func (*RolloutSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{98}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *RolloutSite) GetSite() string {
@@ -8853,7 +8944,7 @@ type SteerRolloutRequest struct {
 
 func (x *SteerRolloutRequest) Reset() {
 	*x = SteerRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8865,7 +8956,7 @@ func (x *SteerRolloutRequest) String() string {
 func (*SteerRolloutRequest) ProtoMessage() {}
 
 func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[99]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8878,7 +8969,7 @@ func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutRequest.ProtoReflect.Descriptor instead.
 func (*SteerRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{99}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *SteerRolloutRequest) GetId() string {
@@ -8929,7 +9020,7 @@ type SteerRolloutResponse struct {
 
 func (x *SteerRolloutResponse) Reset() {
 	*x = SteerRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8941,7 +9032,7 @@ func (x *SteerRolloutResponse) String() string {
 func (*SteerRolloutResponse) ProtoMessage() {}
 
 func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[100]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8954,7 +9045,7 @@ func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutResponse.ProtoReflect.Descriptor instead.
 func (*SteerRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{100}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *SteerRolloutResponse) GetRollout() *v11.Rollout {
@@ -8980,7 +9071,7 @@ type PoliciesRequest struct {
 
 func (x *PoliciesRequest) Reset() {
 	*x = PoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8992,7 +9083,7 @@ func (x *PoliciesRequest) String() string {
 func (*PoliciesRequest) ProtoMessage() {}
 
 func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[101]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9005,7 +9096,7 @@ func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesRequest.ProtoReflect.Descriptor instead.
 func (*PoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{101}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
 }
 
 // PoliciesResponse lists the delivery policies.
@@ -9019,7 +9110,7 @@ type PoliciesResponse struct {
 
 func (x *PoliciesResponse) Reset() {
 	*x = PoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9031,7 +9122,7 @@ func (x *PoliciesResponse) String() string {
 func (*PoliciesResponse) ProtoMessage() {}
 
 func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9044,7 +9135,7 @@ func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesResponse.ProtoReflect.Descriptor instead.
 func (*PoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *PoliciesResponse) GetPolicies() []*v11.Policy {
@@ -9071,7 +9162,7 @@ type SetPoliciesRequest struct {
 
 func (x *SetPoliciesRequest) Reset() {
 	*x = SetPoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9083,7 +9174,7 @@ func (x *SetPoliciesRequest) String() string {
 func (*SetPoliciesRequest) ProtoMessage() {}
 
 func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9096,7 +9187,7 @@ func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*SetPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *SetPoliciesRequest) GetPolicies() []*v11.Policy {
@@ -9133,7 +9224,7 @@ type SetPoliciesResponse struct {
 
 func (x *SetPoliciesResponse) Reset() {
 	*x = SetPoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9145,7 +9236,7 @@ func (x *SetPoliciesResponse) String() string {
 func (*SetPoliciesResponse) ProtoMessage() {}
 
 func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9158,7 +9249,7 @@ func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*SetPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *SetPoliciesResponse) GetPolicies() []*v11.Policy {
@@ -9184,7 +9275,7 @@ type PlansRequest struct {
 
 func (x *PlansRequest) Reset() {
 	*x = PlansRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9196,7 +9287,7 @@ func (x *PlansRequest) String() string {
 func (*PlansRequest) ProtoMessage() {}
 
 func (x *PlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9209,7 +9300,7 @@ func (x *PlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansRequest.ProtoReflect.Descriptor instead.
 func (*PlansRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 // PlansResponse lists the plans that headquarters keeps.
@@ -9223,7 +9314,7 @@ type PlansResponse struct {
 
 func (x *PlansResponse) Reset() {
 	*x = PlansResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9235,7 +9326,7 @@ func (x *PlansResponse) String() string {
 func (*PlansResponse) ProtoMessage() {}
 
 func (x *PlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9248,7 +9339,7 @@ func (x *PlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansResponse.ProtoReflect.Descriptor instead.
 func (*PlansResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *PlansResponse) GetPlans() []*v11.StoredPlan {
@@ -9273,7 +9364,7 @@ type SetPlanRequest struct {
 
 func (x *SetPlanRequest) Reset() {
 	*x = SetPlanRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9285,7 +9376,7 @@ func (x *SetPlanRequest) String() string {
 func (*SetPlanRequest) ProtoMessage() {}
 
 func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9298,7 +9389,7 @@ func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *SetPlanRequest) GetFile() []byte {
@@ -9337,7 +9428,7 @@ type SetPlanResponse struct {
 
 func (x *SetPlanResponse) Reset() {
 	*x = SetPlanResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9349,7 +9440,7 @@ func (x *SetPlanResponse) String() string {
 func (*SetPlanResponse) ProtoMessage() {}
 
 func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9362,7 +9453,7 @@ func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanResponse.ProtoReflect.Descriptor instead.
 func (*SetPlanResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *SetPlanResponse) GetPlans() []*v11.StoredPlan {
@@ -9395,7 +9486,7 @@ type AccessRequest struct {
 
 func (x *AccessRequest) Reset() {
 	*x = AccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9407,7 +9498,7 @@ func (x *AccessRequest) String() string {
 func (*AccessRequest) ProtoMessage() {}
 
 func (x *AccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9420,7 +9511,7 @@ func (x *AccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRequest.ProtoReflect.Descriptor instead.
 func (*AccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 // AccessResponse describes who may do what.
@@ -9436,7 +9527,7 @@ type AccessResponse struct {
 
 func (x *AccessResponse) Reset() {
 	*x = AccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9448,7 +9539,7 @@ func (x *AccessResponse) String() string {
 func (*AccessResponse) ProtoMessage() {}
 
 func (x *AccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9461,7 +9552,7 @@ func (x *AccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessResponse.ProtoReflect.Descriptor instead.
 func (*AccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *AccessResponse) GetAccess() *v11.Access {
@@ -9491,7 +9582,7 @@ type LoginRequired struct {
 
 func (x *LoginRequired) Reset() {
 	*x = LoginRequired{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9503,7 +9594,7 @@ func (x *LoginRequired) String() string {
 func (*LoginRequired) ProtoMessage() {}
 
 func (x *LoginRequired) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9516,7 +9607,7 @@ func (x *LoginRequired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequired.ProtoReflect.Descriptor instead.
 func (*LoginRequired) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *LoginRequired) GetIssuer() string {
@@ -9547,7 +9638,7 @@ type SetAccessRequest struct {
 
 func (x *SetAccessRequest) Reset() {
 	*x = SetAccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9559,7 +9650,7 @@ func (x *SetAccessRequest) String() string {
 func (*SetAccessRequest) ProtoMessage() {}
 
 func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9572,7 +9663,7 @@ func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *SetAccessRequest) GetAccess() *v11.Access {
@@ -9602,7 +9693,7 @@ type SetAccessResponse struct {
 
 func (x *SetAccessResponse) Reset() {
 	*x = SetAccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9614,7 +9705,7 @@ func (x *SetAccessResponse) String() string {
 func (*SetAccessResponse) ProtoMessage() {}
 
 func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9627,7 +9718,7 @@ func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *SetAccessResponse) GetAccess() *v11.Access {
@@ -9661,7 +9752,7 @@ type CallsRequest struct {
 
 func (x *CallsRequest) Reset() {
 	*x = CallsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9673,7 +9764,7 @@ func (x *CallsRequest) String() string {
 func (*CallsRequest) ProtoMessage() {}
 
 func (x *CallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9686,7 +9777,7 @@ func (x *CallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsRequest.ProtoReflect.Descriptor instead.
 func (*CallsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *CallsRequest) GetSince() *timestamppb.Timestamp {
@@ -9747,7 +9838,7 @@ type CallsResponse struct {
 
 func (x *CallsResponse) Reset() {
 	*x = CallsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9759,7 +9850,7 @@ func (x *CallsResponse) String() string {
 func (*CallsResponse) ProtoMessage() {}
 
 func (x *CallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9772,7 +9863,7 @@ func (x *CallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsResponse.ProtoReflect.Descriptor instead.
 func (*CallsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *CallsResponse) GetTime() *timestamppb.Timestamp {
@@ -9864,7 +9955,7 @@ type SetFreezeRequest struct {
 
 func (x *SetFreezeRequest) Reset() {
 	*x = SetFreezeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9876,7 +9967,7 @@ func (x *SetFreezeRequest) String() string {
 func (*SetFreezeRequest) ProtoMessage() {}
 
 func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9889,7 +9980,7 @@ func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeRequest.ProtoReflect.Descriptor instead.
 func (*SetFreezeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *SetFreezeRequest) GetGroup() string {
@@ -9942,7 +10033,7 @@ type SetFreezeResponse struct {
 
 func (x *SetFreezeResponse) Reset() {
 	*x = SetFreezeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9954,7 +10045,7 @@ func (x *SetFreezeResponse) String() string {
 func (*SetFreezeResponse) ProtoMessage() {}
 
 func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9967,7 +10058,7 @@ func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SetFreezeResponse) GetFreeze() *v11.Freeze {
@@ -10008,7 +10099,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10020,7 +10111,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10033,7 +10124,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RevokeRequest) GetSite() string {
@@ -10075,7 +10166,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10087,7 +10178,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10100,7 +10191,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *RevokeResponse) GetId() string {
@@ -10127,7 +10218,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10139,7 +10230,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10152,7 +10243,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *TakeOverRequest) GetRule() string {
@@ -10192,7 +10283,7 @@ type TakeOverResponse struct {
 
 func (x *TakeOverResponse) Reset() {
 	*x = TakeOverResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10204,7 +10295,7 @@ func (x *TakeOverResponse) String() string {
 func (*TakeOverResponse) ProtoMessage() {}
 
 func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10217,7 +10308,7 @@ func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
 func (*TakeOverResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 // CreateTokenRequest describes a site that may join.
@@ -10243,7 +10334,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10255,7 +10346,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10268,7 +10359,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *CreateTokenRequest) GetGroup() string {
@@ -10337,7 +10428,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10349,7 +10440,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10362,7 +10453,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *CreateTokenResponse) GetToken() *v11.JoinToken {
@@ -10402,7 +10493,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10414,7 +10505,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10427,7 +10518,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 // TokensResponse lists tokens.
@@ -10441,7 +10532,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10453,7 +10544,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10466,7 +10557,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *TokensResponse) GetTokens() []*v11.JoinToken {
@@ -10489,7 +10580,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10501,7 +10592,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10514,7 +10605,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *DeleteTokenRequest) GetKey() []byte {
@@ -10540,7 +10631,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10552,7 +10643,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10565,7 +10656,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 // BudgetsRequest has no fields.
@@ -10577,7 +10668,7 @@ type BudgetsRequest struct {
 
 func (x *BudgetsRequest) Reset() {
 	*x = BudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10589,7 +10680,7 @@ func (x *BudgetsRequest) String() string {
 func (*BudgetsRequest) ProtoMessage() {}
 
 func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10602,7 +10693,7 @@ func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsRequest.ProtoReflect.Descriptor instead.
 func (*BudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 // BudgetsResponse lists the budgets.
@@ -10616,7 +10707,7 @@ type BudgetsResponse struct {
 
 func (x *BudgetsResponse) Reset() {
 	*x = BudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10628,7 +10719,7 @@ func (x *BudgetsResponse) String() string {
 func (*BudgetsResponse) ProtoMessage() {}
 
 func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10641,7 +10732,7 @@ func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsResponse.ProtoReflect.Descriptor instead.
 func (*BudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
@@ -10670,7 +10761,7 @@ type CheckSettingsRequest struct {
 
 func (x *CheckSettingsRequest) Reset() {
 	*x = CheckSettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10682,7 +10773,7 @@ func (x *CheckSettingsRequest) String() string {
 func (*CheckSettingsRequest) ProtoMessage() {}
 
 func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10695,7 +10786,7 @@ func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsRequest.ProtoReflect.Descriptor instead.
 func (*CheckSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *CheckSettingsRequest) GetBudgets() *SetBudgetsRequest {
@@ -10746,7 +10837,7 @@ type CheckSettingsResponse struct {
 
 func (x *CheckSettingsResponse) Reset() {
 	*x = CheckSettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10758,7 +10849,7 @@ func (x *CheckSettingsResponse) String() string {
 func (*CheckSettingsResponse) ProtoMessage() {}
 
 func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10771,7 +10862,7 @@ func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsResponse.ProtoReflect.Descriptor instead.
 func (*CheckSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *CheckSettingsResponse) GetWarnings() []string {
@@ -10809,7 +10900,7 @@ type GroupEffect struct {
 
 func (x *GroupEffect) Reset() {
 	*x = GroupEffect{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10821,7 +10912,7 @@ func (x *GroupEffect) String() string {
 func (*GroupEffect) ProtoMessage() {}
 
 func (x *GroupEffect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10834,7 +10925,7 @@ func (x *GroupEffect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupEffect.ProtoReflect.Descriptor instead.
 func (*GroupEffect) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *GroupEffect) GetGroups() []string {
@@ -10888,7 +10979,7 @@ type GroupConfigsRequest struct {
 
 func (x *GroupConfigsRequest) Reset() {
 	*x = GroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10900,7 +10991,7 @@ func (x *GroupConfigsRequest) String() string {
 func (*GroupConfigsRequest) ProtoMessage() {}
 
 func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10913,7 +11004,7 @@ func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*GroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 // GroupConfigsResponse has the agent's copy of the settings of groups.
@@ -10927,7 +11018,7 @@ type GroupConfigsResponse struct {
 
 func (x *GroupConfigsResponse) Reset() {
 	*x = GroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10939,7 +11030,7 @@ func (x *GroupConfigsResponse) String() string {
 func (*GroupConfigsResponse) ProtoMessage() {}
 
 func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10952,7 +11043,7 @@ func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*GroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *GroupConfigsResponse) GetConfigs() *v11.GroupConfigs {
@@ -10973,7 +11064,7 @@ type SetGroupConfigsRequest struct {
 
 func (x *SetGroupConfigsRequest) Reset() {
 	*x = SetGroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10985,7 +11076,7 @@ func (x *SetGroupConfigsRequest) String() string {
 func (*SetGroupConfigsRequest) ProtoMessage() {}
 
 func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10998,7 +11089,7 @@ func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *SetGroupConfigsRequest) GetConfigs() *v11.GroupConfigs {
@@ -11017,7 +11108,7 @@ type SetGroupConfigsResponse struct {
 
 func (x *SetGroupConfigsResponse) Reset() {
 	*x = SetGroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11029,7 +11120,7 @@ func (x *SetGroupConfigsResponse) String() string {
 func (*SetGroupConfigsResponse) ProtoMessage() {}
 
 func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11042,7 +11133,7 @@ func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 // GroupValue is one key of a group's settings.
@@ -11062,7 +11153,7 @@ type GroupValue struct {
 
 func (x *GroupValue) Reset() {
 	*x = GroupValue{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11074,7 +11165,7 @@ func (x *GroupValue) String() string {
 func (*GroupValue) ProtoMessage() {}
 
 func (x *GroupValue) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11087,7 +11178,7 @@ func (x *GroupValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupValue.ProtoReflect.Descriptor instead.
 func (*GroupValue) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *GroupValue) GetKey() string {
@@ -11133,7 +11224,7 @@ type SetBudgetsRequest struct {
 
 func (x *SetBudgetsRequest) Reset() {
 	*x = SetBudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11145,7 +11236,7 @@ func (x *SetBudgetsRequest) String() string {
 func (*SetBudgetsRequest) ProtoMessage() {}
 
 func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11158,7 +11249,7 @@ func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
 func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
@@ -11195,7 +11286,7 @@ type SetBudgetsResponse struct {
 
 func (x *SetBudgetsResponse) Reset() {
 	*x = SetBudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11207,7 +11298,7 @@ func (x *SetBudgetsResponse) String() string {
 func (*SetBudgetsResponse) ProtoMessage() {}
 
 func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11220,7 +11311,7 @@ func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
 func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
@@ -11250,7 +11341,7 @@ type OverrideRateRequest struct {
 
 func (x *OverrideRateRequest) Reset() {
 	*x = OverrideRateRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11262,7 +11353,7 @@ func (x *OverrideRateRequest) String() string {
 func (*OverrideRateRequest) ProtoMessage() {}
 
 func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11275,7 +11366,7 @@ func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
 func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *OverrideRateRequest) GetGroup() string {
@@ -11305,7 +11396,7 @@ type OverrideRateResponse struct {
 
 func (x *OverrideRateResponse) Reset() {
 	*x = OverrideRateResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11317,7 +11408,7 @@ func (x *OverrideRateResponse) String() string {
 func (*OverrideRateResponse) ProtoMessage() {}
 
 func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11330,7 +11421,7 @@ func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
 func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *OverrideRateResponse) GetGroup() string {
@@ -11362,7 +11453,7 @@ type LinksRequest struct {
 
 func (x *LinksRequest) Reset() {
 	*x = LinksRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11374,7 +11465,7 @@ func (x *LinksRequest) String() string {
 func (*LinksRequest) ProtoMessage() {}
 
 func (x *LinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11387,7 +11478,7 @@ func (x *LinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
 func (*LinksRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *LinksRequest) GetGroup() string {
@@ -11426,7 +11517,7 @@ type LinksResponse struct {
 
 func (x *LinksResponse) Reset() {
 	*x = LinksResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11438,7 +11529,7 @@ func (x *LinksResponse) String() string {
 func (*LinksResponse) ProtoMessage() {}
 
 func (x *LinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11451,7 +11542,7 @@ func (x *LinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
 func (*LinksResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
@@ -11518,7 +11609,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11530,7 +11621,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11543,7 +11634,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *Link) GetGroup() string {
@@ -11688,7 +11779,7 @@ type LinkBudget struct {
 
 func (x *LinkBudget) Reset() {
 	*x = LinkBudget{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11700,7 +11791,7 @@ func (x *LinkBudget) String() string {
 func (*LinkBudget) ProtoMessage() {}
 
 func (x *LinkBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11713,7 +11804,7 @@ func (x *LinkBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
 func (*LinkBudget) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *LinkBudget) GetName() string {
@@ -11782,7 +11873,7 @@ type LinkBacklog struct {
 
 func (x *LinkBacklog) Reset() {
 	*x = LinkBacklog{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11794,7 +11885,7 @@ func (x *LinkBacklog) String() string {
 func (*LinkBacklog) ProtoMessage() {}
 
 func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11807,7 +11898,7 @@ func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
 func (*LinkBacklog) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *LinkBacklog) GetPriority() v12.Priority {
@@ -11853,7 +11944,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11865,7 +11956,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11878,7 +11969,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *LinkSample) GetStart() *timestamppb.Timestamp {
@@ -11921,7 +12012,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11933,7 +12024,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11946,7 +12037,7 @@ func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionChange_Now.ProtoReflect.Descriptor instead.
 func (*VersionChange_Now) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{88, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{89, 0}
 }
 
 func (x *VersionChange_Now) GetWaves() []string {
@@ -11999,7 +12090,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12011,7 +12102,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12024,7 +12115,7 @@ func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse_Shorter.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse_Shorter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118, 0}
 }
 
 func (x *SetFreezeResponse_Shorter) GetUntil() *timestamppb.Timestamp {
@@ -12654,16 +12745,25 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vdifferences\x18\v \x01(\x04R\vdifferences\x12\x1a\n" +
 	"\brepaired\x18\f \x01(\x04R\brepaired\"#\n" +
 	"\rDoctorRequest\x12\x12\n" +
-	"\x04here\x18\x01 \x01(\bR\x04here\"\xf2\x01\n" +
+	"\x04here\x18\x01 \x01(\bR\x04here\"\xae\x02\n" +
 	"\x0eDoctorResponse\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12.\n" +
 	"\x06checks\x18\x03 \x03(\v2\x16.fanout.admin.v1.CheckR\x06checks\x12I\n" +
 	"\bsettings\x18\n" +
-	" \x03(\v2-.fanout.admin.v1.DoctorResponse.SettingsEntryR\bsettings\x1a;\n" +
+	" \x03(\v2-.fanout.admin.v1.DoctorResponse.SettingsEntryR\bsettings\x12:\n" +
+	"\n" +
+	"essentials\x18\v \x03(\v2\x1a.fanout.admin.v1.EssentialR\n" +
+	"essentials\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"s\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x83\x01\n" +
+	"\tEssential\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1a\n" +
+	"\bchecksum\x18\x03 \x01(\tR\bchecksum\x12\x18\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\x12\x12\n" +
+	"\x04mend\x18\x05 \x01(\tR\x04mend\"s\n" +
 	"\x05Check\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -13064,7 +13164,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 153)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 154)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*UnusedRequest)(nil),             // 0: fanout.admin.v1.UnusedRequest
 	(*UnusedResponse)(nil),            // 1: fanout.admin.v1.UnusedResponse
@@ -13149,396 +13249,398 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*VerifyDone)(nil),                // 80: fanout.admin.v1.VerifyDone
 	(*DoctorRequest)(nil),             // 81: fanout.admin.v1.DoctorRequest
 	(*DoctorResponse)(nil),            // 82: fanout.admin.v1.DoctorResponse
-	(*Check)(nil),                     // 83: fanout.admin.v1.Check
-	(*StartRolloutRequest)(nil),       // 84: fanout.admin.v1.StartRolloutRequest
-	(*StartRolloutResponse)(nil),      // 85: fanout.admin.v1.StartRolloutResponse
-	(*SupersededRollout)(nil),         // 86: fanout.admin.v1.SupersededRollout
-	(*ImageVersion)(nil),              // 87: fanout.admin.v1.ImageVersion
-	(*VersionChange)(nil),             // 88: fanout.admin.v1.VersionChange
-	(*RolledBack)(nil),                // 89: fanout.admin.v1.RolledBack
-	(*PreflightSite)(nil),             // 90: fanout.admin.v1.PreflightSite
-	(*RegistryAuthorityRequest)(nil),  // 91: fanout.admin.v1.RegistryAuthorityRequest
-	(*RegistryAuthorityResponse)(nil), // 92: fanout.admin.v1.RegistryAuthorityResponse
-	(*ReadyRequest)(nil),              // 93: fanout.admin.v1.ReadyRequest
-	(*Need)(nil),                      // 94: fanout.admin.v1.Need
-	(*ReadyResponse)(nil),             // 95: fanout.admin.v1.ReadyResponse
-	(*RolloutsRequest)(nil),           // 96: fanout.admin.v1.RolloutsRequest
-	(*RolloutsResponse)(nil),          // 97: fanout.admin.v1.RolloutsResponse
-	(*RolloutSite)(nil),               // 98: fanout.admin.v1.RolloutSite
-	(*SteerRolloutRequest)(nil),       // 99: fanout.admin.v1.SteerRolloutRequest
-	(*SteerRolloutResponse)(nil),      // 100: fanout.admin.v1.SteerRolloutResponse
-	(*PoliciesRequest)(nil),           // 101: fanout.admin.v1.PoliciesRequest
-	(*PoliciesResponse)(nil),          // 102: fanout.admin.v1.PoliciesResponse
-	(*SetPoliciesRequest)(nil),        // 103: fanout.admin.v1.SetPoliciesRequest
-	(*SetPoliciesResponse)(nil),       // 104: fanout.admin.v1.SetPoliciesResponse
-	(*PlansRequest)(nil),              // 105: fanout.admin.v1.PlansRequest
-	(*PlansResponse)(nil),             // 106: fanout.admin.v1.PlansResponse
-	(*SetPlanRequest)(nil),            // 107: fanout.admin.v1.SetPlanRequest
-	(*SetPlanResponse)(nil),           // 108: fanout.admin.v1.SetPlanResponse
-	(*AccessRequest)(nil),             // 109: fanout.admin.v1.AccessRequest
-	(*AccessResponse)(nil),            // 110: fanout.admin.v1.AccessResponse
-	(*LoginRequired)(nil),             // 111: fanout.admin.v1.LoginRequired
-	(*SetAccessRequest)(nil),          // 112: fanout.admin.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),         // 113: fanout.admin.v1.SetAccessResponse
-	(*CallsRequest)(nil),              // 114: fanout.admin.v1.CallsRequest
-	(*CallsResponse)(nil),             // 115: fanout.admin.v1.CallsResponse
-	(*SetFreezeRequest)(nil),          // 116: fanout.admin.v1.SetFreezeRequest
-	(*SetFreezeResponse)(nil),         // 117: fanout.admin.v1.SetFreezeResponse
-	(*RevokeRequest)(nil),             // 118: fanout.admin.v1.RevokeRequest
-	(*RevokeResponse)(nil),            // 119: fanout.admin.v1.RevokeResponse
-	(*TakeOverRequest)(nil),           // 120: fanout.admin.v1.TakeOverRequest
-	(*TakeOverResponse)(nil),          // 121: fanout.admin.v1.TakeOverResponse
-	(*CreateTokenRequest)(nil),        // 122: fanout.admin.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),       // 123: fanout.admin.v1.CreateTokenResponse
-	(*TokensRequest)(nil),             // 124: fanout.admin.v1.TokensRequest
-	(*TokensResponse)(nil),            // 125: fanout.admin.v1.TokensResponse
-	(*DeleteTokenRequest)(nil),        // 126: fanout.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),       // 127: fanout.admin.v1.DeleteTokenResponse
-	(*BudgetsRequest)(nil),            // 128: fanout.admin.v1.BudgetsRequest
-	(*BudgetsResponse)(nil),           // 129: fanout.admin.v1.BudgetsResponse
-	(*CheckSettingsRequest)(nil),      // 130: fanout.admin.v1.CheckSettingsRequest
-	(*CheckSettingsResponse)(nil),     // 131: fanout.admin.v1.CheckSettingsResponse
-	(*GroupEffect)(nil),               // 132: fanout.admin.v1.GroupEffect
-	(*GroupConfigsRequest)(nil),       // 133: fanout.admin.v1.GroupConfigsRequest
-	(*GroupConfigsResponse)(nil),      // 134: fanout.admin.v1.GroupConfigsResponse
-	(*SetGroupConfigsRequest)(nil),    // 135: fanout.admin.v1.SetGroupConfigsRequest
-	(*SetGroupConfigsResponse)(nil),   // 136: fanout.admin.v1.SetGroupConfigsResponse
-	(*GroupValue)(nil),                // 137: fanout.admin.v1.GroupValue
-	(*SetBudgetsRequest)(nil),         // 138: fanout.admin.v1.SetBudgetsRequest
-	(*SetBudgetsResponse)(nil),        // 139: fanout.admin.v1.SetBudgetsResponse
-	(*OverrideRateRequest)(nil),       // 140: fanout.admin.v1.OverrideRateRequest
-	(*OverrideRateResponse)(nil),      // 141: fanout.admin.v1.OverrideRateResponse
-	(*LinksRequest)(nil),              // 142: fanout.admin.v1.LinksRequest
-	(*LinksResponse)(nil),             // 143: fanout.admin.v1.LinksResponse
-	(*Link)(nil),                      // 144: fanout.admin.v1.Link
-	(*LinkBudget)(nil),                // 145: fanout.admin.v1.LinkBudget
-	(*LinkBacklog)(nil),               // 146: fanout.admin.v1.LinkBacklog
-	(*LinkSample)(nil),                // 147: fanout.admin.v1.LinkSample
-	nil,                               // 148: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                               // 149: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),         // 150: fanout.admin.v1.VersionChange.Now
-	nil,                               // 151: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*SetFreezeResponse_Shorter)(nil), // 152: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*v1.Trouble)(nil),                // 153: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),       // 154: google.protobuf.Duration
-	(*v11.Descriptor)(nil),            // 155: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 156: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                 // 157: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),             // 158: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),         // 159: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                // 160: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                   // 161: fanout.tree.v1.Disk
-	(*v1.Shadow)(nil),                 // 162: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),           // 163: fanout.tree.v1.RegistryName
-	(*v1.BlobProgress)(nil),           // 164: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 165: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 166: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 167: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 168: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 169: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 170: fanout.catalog.v1.KeepRule
-	(*v11.Partial)(nil),               // 171: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 172: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 173: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 174: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 175: fanout.catalog.v1.FreezeException
-	(*v11.JoinToken)(nil),             // 176: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 177: fanout.catalog.v1.Budget
-	(*v11.GroupConfigs)(nil),          // 178: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 179: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 180: fanout.transfer.v1.Priority
+	(*Essential)(nil),                 // 83: fanout.admin.v1.Essential
+	(*Check)(nil),                     // 84: fanout.admin.v1.Check
+	(*StartRolloutRequest)(nil),       // 85: fanout.admin.v1.StartRolloutRequest
+	(*StartRolloutResponse)(nil),      // 86: fanout.admin.v1.StartRolloutResponse
+	(*SupersededRollout)(nil),         // 87: fanout.admin.v1.SupersededRollout
+	(*ImageVersion)(nil),              // 88: fanout.admin.v1.ImageVersion
+	(*VersionChange)(nil),             // 89: fanout.admin.v1.VersionChange
+	(*RolledBack)(nil),                // 90: fanout.admin.v1.RolledBack
+	(*PreflightSite)(nil),             // 91: fanout.admin.v1.PreflightSite
+	(*RegistryAuthorityRequest)(nil),  // 92: fanout.admin.v1.RegistryAuthorityRequest
+	(*RegistryAuthorityResponse)(nil), // 93: fanout.admin.v1.RegistryAuthorityResponse
+	(*ReadyRequest)(nil),              // 94: fanout.admin.v1.ReadyRequest
+	(*Need)(nil),                      // 95: fanout.admin.v1.Need
+	(*ReadyResponse)(nil),             // 96: fanout.admin.v1.ReadyResponse
+	(*RolloutsRequest)(nil),           // 97: fanout.admin.v1.RolloutsRequest
+	(*RolloutsResponse)(nil),          // 98: fanout.admin.v1.RolloutsResponse
+	(*RolloutSite)(nil),               // 99: fanout.admin.v1.RolloutSite
+	(*SteerRolloutRequest)(nil),       // 100: fanout.admin.v1.SteerRolloutRequest
+	(*SteerRolloutResponse)(nil),      // 101: fanout.admin.v1.SteerRolloutResponse
+	(*PoliciesRequest)(nil),           // 102: fanout.admin.v1.PoliciesRequest
+	(*PoliciesResponse)(nil),          // 103: fanout.admin.v1.PoliciesResponse
+	(*SetPoliciesRequest)(nil),        // 104: fanout.admin.v1.SetPoliciesRequest
+	(*SetPoliciesResponse)(nil),       // 105: fanout.admin.v1.SetPoliciesResponse
+	(*PlansRequest)(nil),              // 106: fanout.admin.v1.PlansRequest
+	(*PlansResponse)(nil),             // 107: fanout.admin.v1.PlansResponse
+	(*SetPlanRequest)(nil),            // 108: fanout.admin.v1.SetPlanRequest
+	(*SetPlanResponse)(nil),           // 109: fanout.admin.v1.SetPlanResponse
+	(*AccessRequest)(nil),             // 110: fanout.admin.v1.AccessRequest
+	(*AccessResponse)(nil),            // 111: fanout.admin.v1.AccessResponse
+	(*LoginRequired)(nil),             // 112: fanout.admin.v1.LoginRequired
+	(*SetAccessRequest)(nil),          // 113: fanout.admin.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),         // 114: fanout.admin.v1.SetAccessResponse
+	(*CallsRequest)(nil),              // 115: fanout.admin.v1.CallsRequest
+	(*CallsResponse)(nil),             // 116: fanout.admin.v1.CallsResponse
+	(*SetFreezeRequest)(nil),          // 117: fanout.admin.v1.SetFreezeRequest
+	(*SetFreezeResponse)(nil),         // 118: fanout.admin.v1.SetFreezeResponse
+	(*RevokeRequest)(nil),             // 119: fanout.admin.v1.RevokeRequest
+	(*RevokeResponse)(nil),            // 120: fanout.admin.v1.RevokeResponse
+	(*TakeOverRequest)(nil),           // 121: fanout.admin.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),          // 122: fanout.admin.v1.TakeOverResponse
+	(*CreateTokenRequest)(nil),        // 123: fanout.admin.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),       // 124: fanout.admin.v1.CreateTokenResponse
+	(*TokensRequest)(nil),             // 125: fanout.admin.v1.TokensRequest
+	(*TokensResponse)(nil),            // 126: fanout.admin.v1.TokensResponse
+	(*DeleteTokenRequest)(nil),        // 127: fanout.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),       // 128: fanout.admin.v1.DeleteTokenResponse
+	(*BudgetsRequest)(nil),            // 129: fanout.admin.v1.BudgetsRequest
+	(*BudgetsResponse)(nil),           // 130: fanout.admin.v1.BudgetsResponse
+	(*CheckSettingsRequest)(nil),      // 131: fanout.admin.v1.CheckSettingsRequest
+	(*CheckSettingsResponse)(nil),     // 132: fanout.admin.v1.CheckSettingsResponse
+	(*GroupEffect)(nil),               // 133: fanout.admin.v1.GroupEffect
+	(*GroupConfigsRequest)(nil),       // 134: fanout.admin.v1.GroupConfigsRequest
+	(*GroupConfigsResponse)(nil),      // 135: fanout.admin.v1.GroupConfigsResponse
+	(*SetGroupConfigsRequest)(nil),    // 136: fanout.admin.v1.SetGroupConfigsRequest
+	(*SetGroupConfigsResponse)(nil),   // 137: fanout.admin.v1.SetGroupConfigsResponse
+	(*GroupValue)(nil),                // 138: fanout.admin.v1.GroupValue
+	(*SetBudgetsRequest)(nil),         // 139: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),        // 140: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),       // 141: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),      // 142: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),              // 143: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),             // 144: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                      // 145: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                // 146: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),               // 147: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                // 148: fanout.admin.v1.LinkSample
+	nil,                               // 149: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                               // 150: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),         // 151: fanout.admin.v1.VersionChange.Now
+	nil,                               // 152: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*SetFreezeResponse_Shorter)(nil), // 153: fanout.admin.v1.SetFreezeResponse.Shorter
+	(*v1.Trouble)(nil),                // 154: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),       // 155: google.protobuf.Duration
+	(*v11.Descriptor)(nil),            // 156: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 157: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                 // 158: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),             // 159: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),         // 160: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                // 161: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                   // 162: fanout.tree.v1.Disk
+	(*v1.Shadow)(nil),                 // 163: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),           // 164: fanout.tree.v1.RegistryName
+	(*v1.BlobProgress)(nil),           // 165: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 166: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 167: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 168: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 169: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 170: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 171: fanout.catalog.v1.KeepRule
+	(*v11.Partial)(nil),               // 172: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 173: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 174: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 175: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 176: fanout.catalog.v1.FreezeException
+	(*v11.JoinToken)(nil),             // 177: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 178: fanout.catalog.v1.Budget
+	(*v11.GroupConfigs)(nil),          // 179: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 180: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 181: fanout.transfer.v1.Priority
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	4,   // 0: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	153, // 1: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	154, // 2: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	154, // 1: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	155, // 2: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	6,   // 3: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
 	14,  // 4: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	155, // 5: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	155, // 6: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	156, // 7: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	156, // 8: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	156, // 5: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	156, // 6: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	157, // 7: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	157, // 8: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	10,  // 9: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	157, // 10: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	158, // 11: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	159, // 12: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	156, // 13: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	158, // 10: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	159, // 11: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	160, // 12: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	157, // 13: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	11,  // 14: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	156, // 15: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	148, // 16: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	160, // 17: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	156, // 18: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
-	156, // 19: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	161, // 20: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	161, // 21: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	156, // 22: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	156, // 23: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	153, // 24: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	156, // 25: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	162, // 26: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	163, // 27: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	156, // 28: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	156, // 29: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	157, // 15: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	149, // 16: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	161, // 17: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	157, // 18: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	157, // 19: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	162, // 20: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	162, // 21: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	157, // 22: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	157, // 23: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	154, // 24: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	157, // 25: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	163, // 26: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	164, // 27: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	157, // 28: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	157, // 29: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	14,  // 30: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	157, // 31: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	158, // 32: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	159, // 33: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	156, // 34: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	156, // 35: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	153, // 36: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	156, // 37: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	158, // 31: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	159, // 32: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	160, // 33: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	157, // 34: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	157, // 35: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	154, // 36: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	157, // 37: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
 	17,  // 38: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
 	14,  // 39: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	153, // 40: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	156, // 41: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	154, // 40: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	157, // 41: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
 	20,  // 42: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	158, // 43: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	156, // 44: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	156, // 45: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	153, // 46: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	164, // 47: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	156, // 48: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	156, // 49: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	159, // 43: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	157, // 44: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	157, // 45: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	154, // 46: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	165, // 47: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	157, // 48: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	157, // 49: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
 	21,  // 50: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	156, // 51: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	156, // 52: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	157, // 51: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	157, // 52: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
 	24,  // 53: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	25,  // 54: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	156, // 55: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	156, // 56: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	157, // 55: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	157, // 56: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
 	10,  // 57: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	165, // 58: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	166, // 58: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
 	10,  // 59: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
 	16,  // 60: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	166, // 61: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	167, // 61: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
 	14,  // 62: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
 	47,  // 63: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	167, // 64: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	168, // 65: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	168, // 64: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	169, // 65: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
 	31,  // 66: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
 	34,  // 67: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
 	24,  // 68: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	166, // 69: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	169, // 70: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	170, // 71: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	137, // 72: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	156, // 73: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	156, // 74: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	156, // 75: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	156, // 76: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	167, // 69: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	170, // 70: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	171, // 71: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	138, // 72: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	157, // 73: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	157, // 74: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	157, // 75: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	157, // 76: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
 	34,  // 77: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	156, // 78: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	156, // 79: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	156, // 80: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	156, // 81: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	156, // 82: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	157, // 78: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	157, // 79: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	157, // 80: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	157, // 81: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	157, // 82: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
 	40,  // 83: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	89,  // 84: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	90,  // 84: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	47,  // 85: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
 	48,  // 86: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
 	48,  // 87: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	156, // 88: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	157, // 88: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
 	48,  // 89: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	156, // 90: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	157, // 90: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
 	54,  // 91: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
 	53,  // 92: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	156, // 93: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	157, // 93: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
 	34,  // 94: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
 	34,  // 95: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	169, // 96: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	165, // 97: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	165, // 98: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	171, // 99: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	165, // 100: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	170, // 96: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	166, // 97: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	166, // 98: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	172, // 99: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	166, // 100: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
 	77,  // 101: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
 	78,  // 102: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
 	79,  // 103: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
 	80,  // 104: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	83,  // 105: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	149, // 106: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	172, // 107: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	167, // 108: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	90,  // 109: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	88,  // 110: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	89,  // 111: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	86,  // 112: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	156, // 113: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	87,  // 114: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	150, // 115: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	156, // 116: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	83,  // 117: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	94,  // 118: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	83,  // 119: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	167, // 120: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	156, // 121: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	98,  // 122: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	151, // 123: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	14,  // 124: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	167, // 125: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	168, // 126: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	168, // 127: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	168, // 128: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	173, // 129: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	173, // 130: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	174, // 131: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	174, // 132: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	174, // 133: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	156, // 134: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	156, // 135: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	156, // 136: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	175, // 137: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	160, // 138: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	152, // 139: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	154, // 140: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	154, // 141: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	176, // 142: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	176, // 143: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	177, // 144: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	138, // 145: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	103, // 146: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	107, // 147: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	112, // 148: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	135, // 149: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	132, // 150: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	178, // 151: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	178, // 152: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	177, // 153: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	177, // 154: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	179, // 155: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	179, // 156: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	156, // 157: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	144, // 158: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	25,  // 159: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	145, // 160: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	145, // 161: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	146, // 162: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	147, // 163: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	156, // 164: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	179, // 165: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	180, // 166: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	156, // 167: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	156, // 168: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	87,  // 169: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	156, // 170: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	5,   // 171: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	8,   // 172: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	12,  // 173: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	15,  // 174: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	18,  // 175: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	22,  // 176: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	142, // 177: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	128, // 178: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	133, // 179: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	135, // 180: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	130, // 181: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	138, // 182: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	140, // 183: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	26,  // 184: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	28,  // 185: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	30,  // 186: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	32,  // 187: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	35,  // 188: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	39,  // 189: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	41,  // 190: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	43,  // 191: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	45,  // 192: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	49,  // 193: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	51,  // 194: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	55,  // 195: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	57,  // 196: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	59,  // 197: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	61,  // 198: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	65,  // 199: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	63,  // 200: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	67,  // 201: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	69,  // 202: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	71,  // 203: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	37,  // 204: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	84,  // 205: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	96,  // 206: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	99,  // 207: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	101, // 208: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	103, // 209: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	105, // 210: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	107, // 211: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	109, // 212: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	112, // 213: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	114, // 214: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	118, // 215: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	120, // 216: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	122, // 217: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	124, // 218: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	126, // 219: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	116, // 220: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	73,  // 221: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	75,  // 222: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	81,  // 223: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	93,  // 224: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	91,  // 225: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	2,   // 226: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	0,   // 227: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	7,   // 228: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	9,   // 229: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	13,  // 230: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	16,  // 231: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	19,  // 232: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	23,  // 233: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	143, // 234: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	129, // 235: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	134, // 236: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	136, // 237: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	131, // 238: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	139, // 239: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	141, // 240: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	27,  // 241: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	29,  // 242: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	31,  // 243: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	33,  // 244: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	36,  // 245: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	40,  // 246: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	42,  // 247: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	44,  // 248: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	46,  // 249: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	50,  // 250: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	52,  // 251: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	56,  // 252: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	58,  // 253: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	60,  // 254: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	62,  // 255: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	66,  // 256: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	64,  // 257: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	68,  // 258: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	70,  // 259: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	72,  // 260: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	38,  // 261: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	85,  // 262: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	97,  // 263: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	100, // 264: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	102, // 265: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	104, // 266: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	106, // 267: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	108, // 268: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	110, // 269: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	113, // 270: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	115, // 271: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	119, // 272: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	121, // 273: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	123, // 274: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	125, // 275: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	127, // 276: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	117, // 277: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	74,  // 278: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	76,  // 279: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	82,  // 280: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	95,  // 281: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	92,  // 282: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	3,   // 283: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	1,   // 284: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	228, // [228:285] is the sub-list for method output_type
-	171, // [171:228] is the sub-list for method input_type
-	171, // [171:171] is the sub-list for extension type_name
-	171, // [171:171] is the sub-list for extension extendee
-	0,   // [0:171] is the sub-list for field type_name
+	84,  // 105: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	150, // 106: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	83,  // 107: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	173, // 108: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	168, // 109: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	91,  // 110: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	89,  // 111: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	90,  // 112: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	87,  // 113: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	157, // 114: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	88,  // 115: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	151, // 116: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	157, // 117: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	84,  // 118: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	95,  // 119: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	84,  // 120: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	168, // 121: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	157, // 122: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	99,  // 123: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	152, // 124: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	14,  // 125: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	168, // 126: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	169, // 127: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	169, // 128: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	169, // 129: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	174, // 130: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	174, // 131: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	175, // 132: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	175, // 133: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	175, // 134: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	157, // 135: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	157, // 136: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	157, // 137: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	176, // 138: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	161, // 139: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	153, // 140: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	155, // 141: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	155, // 142: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	177, // 143: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	177, // 144: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	178, // 145: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	139, // 146: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	104, // 147: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	108, // 148: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	113, // 149: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	136, // 150: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	133, // 151: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	179, // 152: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	179, // 153: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	178, // 154: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	178, // 155: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	180, // 156: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	180, // 157: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	157, // 158: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	145, // 159: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	25,  // 160: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	146, // 161: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	146, // 162: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	147, // 163: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	148, // 164: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	157, // 165: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	180, // 166: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	181, // 167: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	157, // 168: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	157, // 169: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	88,  // 170: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	157, // 171: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	5,   // 172: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	8,   // 173: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	12,  // 174: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	15,  // 175: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	18,  // 176: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	22,  // 177: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	143, // 178: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	129, // 179: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	134, // 180: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	136, // 181: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	131, // 182: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	139, // 183: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	141, // 184: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	26,  // 185: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	28,  // 186: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	30,  // 187: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	32,  // 188: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	35,  // 189: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	39,  // 190: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	41,  // 191: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	43,  // 192: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	45,  // 193: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	49,  // 194: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	51,  // 195: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	55,  // 196: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	57,  // 197: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	59,  // 198: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	61,  // 199: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	65,  // 200: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	63,  // 201: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	67,  // 202: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	69,  // 203: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	71,  // 204: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	37,  // 205: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	85,  // 206: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	97,  // 207: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	100, // 208: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	102, // 209: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	104, // 210: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	106, // 211: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	108, // 212: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	110, // 213: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	113, // 214: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	115, // 215: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	119, // 216: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	121, // 217: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	123, // 218: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	125, // 219: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	127, // 220: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	117, // 221: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	73,  // 222: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	75,  // 223: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	81,  // 224: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	94,  // 225: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	92,  // 226: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	2,   // 227: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	0,   // 228: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	7,   // 229: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	9,   // 230: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	13,  // 231: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	16,  // 232: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	19,  // 233: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	23,  // 234: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	144, // 235: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	130, // 236: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	135, // 237: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	137, // 238: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	132, // 239: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	140, // 240: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	142, // 241: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	27,  // 242: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	29,  // 243: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	31,  // 244: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	33,  // 245: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	36,  // 246: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	40,  // 247: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	42,  // 248: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	44,  // 249: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	46,  // 250: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	50,  // 251: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	52,  // 252: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	56,  // 253: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	58,  // 254: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	60,  // 255: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	62,  // 256: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	66,  // 257: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	64,  // 258: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	68,  // 259: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	70,  // 260: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	72,  // 261: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	38,  // 262: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	86,  // 263: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	98,  // 264: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	101, // 265: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	103, // 266: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	105, // 267: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	107, // 268: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	109, // 269: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	111, // 270: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	114, // 271: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	116, // 272: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	120, // 273: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	122, // 274: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	124, // 275: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	126, // 276: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	128, // 277: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	118, // 278: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	74,  // 279: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	76,  // 280: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	82,  // 281: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	96,  // 282: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	93,  // 283: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	3,   // 284: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	1,   // 285: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	229, // [229:286] is the sub-list for method output_type
+	172, // [172:229] is the sub-list for method input_type
+	172, // [172:172] is the sub-list for extension type_name
+	172, // [172:172] is the sub-list for extension extendee
+	0,   // [0:172] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -13552,14 +13654,14 @@ func file_fanout_admin_v1_admin_proto_init() {
 		(*VerifyResponse_Difference)(nil),
 		(*VerifyResponse_Done)(nil),
 	}
-	file_fanout_admin_v1_admin_proto_msgTypes[144].OneofWrappers = []any{}
+	file_fanout_admin_v1_admin_proto_msgTypes[145].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   153,
+			NumMessages:   154,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

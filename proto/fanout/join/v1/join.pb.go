@@ -217,8 +217,11 @@ type JoinResponse struct {
 	// certificate_lifetime is how long the certificates are valid that members of headquarters issue. Only they get it.
 	// Absent: the default.
 	CertificateLifetime *durationpb.Duration `protobuf:"bytes,21,opt,name=certificate_lifetime,json=certificateLifetime,proto3" json:"certificate_lifetime,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// htpasswd is the file registry.auth.htpasswd of the member that admits the site, encrypted like trust_key. Only
+	// members of headquarters whose token has a host for the registry get it. Empty: there is none.
+	Htpasswd      []byte `protobuf:"bytes,30,opt,name=htpasswd,proto3" json:"htpasswd,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JoinResponse) Reset() {
@@ -317,6 +320,13 @@ func (x *JoinResponse) GetRolloutChecks() *RolloutChecks {
 func (x *JoinResponse) GetCertificateLifetime() *durationpb.Duration {
 	if x != nil {
 		return x.CertificateLifetime
+	}
+	return nil
+}
+
+func (x *JoinResponse) GetHtpasswd() []byte {
+	if x != nil {
+		return x.Htpasswd
 	}
 	return nil
 }
@@ -641,7 +651,7 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x18\n" +
 	"\arequest\x18\x03 \x01(\fR\arequest\x12!\n" +
 	"\fraft_address\x18\x04 \x01(\tR\vraftAddress\x12\x12\n" +
-	"\x04user\x18\x05 \x01(\tR\x04user\"\x98\x04\n" +
+	"\x04user\x18\x05 \x01(\tR\x04user\"\xb4\x04\n" +
 	"\fJoinResponse\x12\x14\n" +
 	"\x05chain\x18\x01 \x03(\fR\x05chain\x12 \n" +
 	"\vauthorities\x18\x02 \x03(\fR\vauthorities\x12\x18\n" +
@@ -653,7 +663,8 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\x0ftrust_signature\x18\a \x01(\fR\x0etrustSignature\x12\x1b\n" +
 	"\ttrust_key\x18\b \x01(\fR\btrustKey\x12D\n" +
 	"\x0erollout_checks\x18\x14 \x01(\v2\x1d.fanout.join.v1.RolloutChecksR\rrolloutChecks\x12L\n" +
-	"\x14certificate_lifetime\x18\x15 \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\x1a:\n" +
+	"\x14certificate_lifetime\x18\x15 \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\x12\x1a\n" +
+	"\bhtpasswd\x18\x1e \x01(\fR\bhtpasswd\x1a:\n" +
 	"\fMembersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +
