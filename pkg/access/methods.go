@@ -99,6 +99,7 @@ var Methods = map[string]Method{
 	adminService + "Verify":    {Agents: Members | Above, Verb: View, VerbOf: verifyVerb},
 
 	adminService + "RegistryAuthority": {Agents: Members | Above, Verb: View},
+	adminService + "ProbeRegistry":     {Agents: Members},
 
 	adminService + "Publish":          {Agents: Members, Verb: Publish},
 	adminService + "Unpublish":        {Agents: Members, Verb: Publish},

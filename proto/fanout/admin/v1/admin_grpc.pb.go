@@ -78,6 +78,7 @@ const (
 	AdminService_RegistryAuthority_FullMethodName = "/fanout.admin.v1.AdminService/RegistryAuthority"
 	AdminService_Receipts_FullMethodName          = "/fanout.admin.v1.AdminService/Receipts"
 	AdminService_Unused_FullMethodName            = "/fanout.admin.v1.AdminService/Unused"
+	AdminService_ProbeRegistry_FullMethodName     = "/fanout.admin.v1.AdminService/ProbeRegistry"
 )
 
 // AdminServiceClient is the client API for AdminService service.
@@ -253,6 +254,8 @@ type AdminServiceClient interface {
 	// Unused returns which of some expired records no site of the agent's group, or below it, has. A site that does
 	// not answer counts as having all.
 	Unused(ctx context.Context, in *UnusedRequest, opts ...grpc.CallOption) (*UnusedResponse, error)
+	// ProbeRegistry finds out whether two members of a group use the same registry. Only members call it.
+	ProbeRegistry(ctx context.Context, in *ProbeRegistryRequest, opts ...grpc.CallOption) (*ProbeRegistryResponse, error)
 }
 
 type adminServiceClient struct {
@@ -935,6 +938,16 @@ func (c *adminServiceClient) Unused(ctx context.Context, in *UnusedRequest, opts
 	return out, nil
 }
 
+func (c *adminServiceClient) ProbeRegistry(ctx context.Context, in *ProbeRegistryRequest, opts ...grpc.CallOption) (*ProbeRegistryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ProbeRegistryResponse)
+	err := c.cc.Invoke(ctx, AdminService_ProbeRegistry_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AdminServiceServer is the server API for AdminService service.
 // All implementations must embed UnimplementedAdminServiceServer
 // for forward compatibility.
@@ -1108,6 +1121,8 @@ type AdminServiceServer interface {
 	// Unused returns which of some expired records no site of the agent's group, or below it, has. A site that does
 	// not answer counts as having all.
 	Unused(context.Context, *UnusedRequest) (*UnusedResponse, error)
+	// ProbeRegistry finds out whether two members of a group use the same registry. Only members call it.
+	ProbeRegistry(context.Context, *ProbeRegistryRequest) (*ProbeRegistryResponse, error)
 	mustEmbedUnimplementedAdminServiceServer()
 }
 
@@ -1288,6 +1303,9 @@ func (UnimplementedAdminServiceServer) Receipts(context.Context, *ReceiptsReques
 }
 func (UnimplementedAdminServiceServer) Unused(context.Context, *UnusedRequest) (*UnusedResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Unused not implemented")
+}
+func (UnimplementedAdminServiceServer) ProbeRegistry(context.Context, *ProbeRegistryRequest) (*ProbeRegistryResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ProbeRegistry not implemented")
 }
 func (UnimplementedAdminServiceServer) mustEmbedUnimplementedAdminServiceServer() {}
 func (UnimplementedAdminServiceServer) testEmbeddedByValue()                      {}
@@ -2248,6 +2266,24 @@ func _AdminService_Unused_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_ProbeRegistry_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ProbeRegistryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ProbeRegistry(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ProbeRegistry_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ProbeRegistry(ctx, req.(*ProbeRegistryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AdminService_ServiceDesc is the grpc.ServiceDesc for AdminService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -2434,6 +2470,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Unused",
 			Handler:    _AdminService_Unused_Handler,
+		},
+		{
+			MethodName: "ProbeRegistry",
+			Handler:    _AdminService_ProbeRegistry_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -2620,9 +2620,11 @@ type SiteHealth struct {
 	// members. An older root says that only in reason.
 	Diverged bool `protobuf:"varint,142,opt,name=diverged,proto3" json:"diverged,omitempty"`
 	// down is set by a root if an unreachable site has reported why it takes no part in its group.
-	Down          *Trouble `protobuf:"bytes,143,opt,name=down,proto3" json:"down,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Down *Trouble `protobuf:"bytes,143,opt,name=down,proto3" json:"down,omitempty"`
+	// shares_registry_with are the other members of the group that use the same registry, or the same storage.
+	SharesRegistryWith []string `protobuf:"bytes,150,rep,name=shares_registry_with,json=sharesRegistryWith,proto3" json:"shares_registry_with,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SiteHealth) Reset() {
@@ -3001,6 +3003,13 @@ func (x *SiteHealth) GetDiverged() bool {
 func (x *SiteHealth) GetDown() *Trouble {
 	if x != nil {
 		return x.Down
+	}
+	return nil
+}
+
+func (x *SiteHealth) GetSharesRegistryWith() []string {
+	if x != nil {
+		return x.SharesRegistryWith
 	}
 	return nil
 }
@@ -3736,7 +3745,9 @@ type Trouble struct {
 	ExactCause string `protobuf:"bytes,8,opt,name=exact_cause,json=exactCause,proto3" json:"exact_cause,omitempty"`
 	// promotes means that mend advises to promote the newest release again. Headquarters replaces such advice if
 	// that release was rolled back.
-	Promotes      bool `protobuf:"varint,9,opt,name=promotes,proto3" json:"promotes,omitempty"`
+	Promotes bool `protobuf:"varint,9,opt,name=promotes,proto3" json:"promotes,omitempty"`
+	// deliverer is the member that does the work, if the cause is "shared-storage".
+	Deliverer     string `protobuf:"bytes,10,opt,name=deliverer,proto3" json:"deliverer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3832,6 +3843,13 @@ func (x *Trouble) GetPromotes() bool {
 		return x.Promotes
 	}
 	return false
+}
+
+func (x *Trouble) GetDeliverer() string {
+	if x != nil {
+		return x.Deliverer
+	}
+	return ""
 }
 
 // BlobProgress describes a blob that is being fetched.
@@ -5282,7 +5300,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x03own\x182 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd6\x10\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x89\x11\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -5338,7 +5356,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\asending\x18\x8c\x01 \x01(\bR\asending\x125\n" +
 	"\bdeferred\x18\x8d\x01 \x01(\v2\x18.fanout.tree.v1.DeferredR\bdeferred\x12\x1b\n" +
 	"\bdiverged\x18\x8e\x01 \x01(\bR\bdiverged\x12,\n" +
-	"\x04down\x18\x8f\x01 \x01(\v2\x17.fanout.tree.v1.TroubleR\x04down\"R\n" +
+	"\x04down\x18\x8f\x01 \x01(\v2\x17.fanout.tree.v1.TroubleR\x04down\x121\n" +
+	"\x14shares_registry_with\x18\x96\x01 \x03(\tR\x12sharesRegistryWith\"R\n" +
 	"\bDeferred\x12\x12\n" +
 	"\x04last\x18\x01 \x01(\x04R\x04last\x12\x1a\n" +
 	"\bfollowed\x18\x02 \x01(\x04R\bfollowed\x12\x16\n" +
@@ -5398,7 +5417,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06unread\x18\a \x01(\bR\x06unread\x12!\n" +
 	"\fshows_wanted\x18\b \x01(\bR\vshowsWanted\x12\x1f\n" +
 	"\vshows_other\x18\t \x01(\bR\n" +
-	"showsOther\"\xe6\x01\n" +
+	"showsOther\"\x84\x02\n" +
 	"\aTrouble\x12\x14\n" +
 	"\x05cause\x18\x01 \x01(\tR\x05cause\x12\x18\n" +
 	"\asummary\x18\x02 \x01(\tR\asummary\x12\x12\n" +
@@ -5409,7 +5428,9 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05error\x18\a \x01(\tR\x05error\x12\x1f\n" +
 	"\vexact_cause\x18\b \x01(\tR\n" +
 	"exactCause\x12\x1a\n" +
-	"\bpromotes\x18\t \x01(\bR\bpromotes\"\xea\x01\n" +
+	"\bpromotes\x18\t \x01(\bR\bpromotes\x12\x1c\n" +
+	"\tdeliverer\x18\n" +
+	" \x01(\tR\tdeliverer\"\xea\x01\n" +
 	"\fBlobProgress\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x12\n" +
