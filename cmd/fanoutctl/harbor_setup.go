@@ -35,7 +35,8 @@ The command prints the lines that the agent's configuration needs. With --write 
 leaves the rest of the file as it is. What the agent uses now keeps working until you restart it.
 
 With --remove, it deletes the account, its webhooks and their secrets again. Stop the agent first. An account
-that other agents may use stays, unless --robot names it.`,
+that other agents may use stays, unless --robot names it. If the site's machine is lost, run the command on
+another one, and name the site with --site.`,
 		Example: `  fanoutctl harbor setup --url https://harbor.example.com --dry-run
   fanoutctl harbor setup --url https://harbor.example.com --write
   fanoutctl harbor setup --url https://harbor.example.com --webhook http://10.0.0.1:7402/hooks/harbor`,
@@ -71,6 +72,7 @@ that other agents may use stays, unless --robot names it.`,
 	f.BoolVar(&o.Write, "write", false, "set the lines that are missing in the configuration")
 	f.BoolVar(&o.DryRun, "dry-run", false, "show what would change, and change nothing")
 	f.BoolVar(&o.Remove, "remove", false, "delete the account and its webhooks")
+	f.StringVar(&o.Site, "site", "", "with --remove: the site whose account and webhooks are deleted (default: that of the configuration)")
 	cmd.MarkFlagsMutuallyExclusive("write", "remove")
 	a.completeFlag(cmd, "config", completeFiles)
 	return cmd

@@ -442,3 +442,48 @@ func TestHarborSetup_OneAddress(t *testing.T) {
 		t.Errorf("%q, %+v", secrets, hooks)
 	}
 }
+
+// TestHarborSetup_ThreeMembers: each member gets a webhook. Removing one takes nothing from the others, also if that is
+// done on another machine, or if they use its account.
+func TestHarborSetup_ThreeMembers(t *testing.T) {
+	t.Parallel()
+	h, url := startHarbor(t)
+	h.SetProject("app", harbortest.Project{})
+	files := map[string]string{}
+	for i, site := range []string{"hq-a", "hq-b", "hq-c"} {
+		files[site] = writeSite(t, t.TempDir(), site, fmt.Sprintf("http: {listen: '127.0.0.1:74%d2'}\n", i))
+	}
+	run := func(code int, site string, args ...string) string {
+		t.Helper()
+		r := asAdministrator(t, append([]string{"harbor", "setup", "--url", url, "--config", files[site]}, args...)...)
+		if r.code != code {
+			t.Fatalf("%s %v: %+v", site, args, r)
+		}
+		return r.out
+	}
+	has := func(want string) {
+		t.Helper()
+		got := h.Accounts()
+		for _, hook := range h.Webhooks("app") {
+			got = append(got, hook.Name)
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("Harbor has %v, want %s", got, want)
+		}
+	}
+	run(0, "hq-a", "--write")
+	run(0, "hq-b", "--write")
+	run(0, "hq-c", "--write", "--robot", "fanout-hq-b",
+		"--registry-password-file", filepath.Join(filepath.Dir(files["hq-b"]), "registry-password"))
+	run(exitUsage, "hq-c", "--site", "hq-a")
+	run(exitUsage, "hq-c", "--remove", "--site", "hq/hq-a")
+	run(0, "hq-c", "--remove", "--site", "hq-a", "--dry-run")
+	has("robot$fanout-hq-a robot$fanout-hq-b fanout-hq-a fanout-hq-b fanout-hq-c")
+
+	run(0, "hq-b", "--remove")
+	run(0, "hq-c", "--remove", "--site", "hq-a")
+	has("robot$fanout-hq-b fanout-hq-c")
+	if out := run(0, "hq-c"); strings.Contains(out, "created") || strings.Contains(out, "updated") {
+		t.Errorf("the last member has lost something:\n%s", out)
+	}
+}

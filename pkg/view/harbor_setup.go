@@ -75,8 +75,11 @@ func (d HarborSetup) Text(s Style) string {
 		return change
 	}
 	if d.Deleted {
-		text := fmt.Sprintf("Robot account %s: %s.\nPassword in %s: %s.\nWebhook:\n", d.Account.Name, did(d.Account.Change), d.Account.PasswordFile,
-			did(d.Account.PasswordChange)) + d.Webhook.projects(did)
+		text := fmt.Sprintf("Robot account %s: %s.\n", d.Account.Name, did(d.Account.Change))
+		if d.Account.PasswordFile != "" {
+			text += fmt.Sprintf("Password in %s: %s.\n", d.Account.PasswordFile, did(d.Account.PasswordChange))
+		}
+		text += "Webhook:\n" + d.Webhook.projects(did)
 		if d.Account.Note != "" {
 			text += d.Account.Note + "\n"
 		}

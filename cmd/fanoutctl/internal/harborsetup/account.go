@@ -198,7 +198,12 @@ func (s *Setup) correctAccount(ctx context.Context, x *account, missing []harbor
 	case !r.Expiry().IsZero():
 		s.note("The account expires on %s. Before that day, extend it in Harbor.", expiry)
 	}
-	if len(missing)+len(revoked) == 0 && !r.Disable && !r.ExpiresSoon() {
+	borrowed := s.agent.borrows(x)
+	if borrowed {
+		r.Description = sharedDescription
+		s.note("Another site has created the account. It %s marked as shared, so that no site deletes it or changes its password.", now)
+	}
+	if len(missing)+len(revoked) == 0 && !borrowed && !r.Disable && !r.ExpiresSoon() {
 		return harbor.Unchanged, nil
 	}
 	if !s.opts.DryRun {

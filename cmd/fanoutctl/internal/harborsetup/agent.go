@@ -86,14 +86,23 @@ func (a agent) accountNames(chosen, prefix string) []string {
 	return slices.Compact(names)
 }
 
+// sharedDescription is the description of an account that several agents may use.
+const sharedDescription = "agent of fanout"
+
 // description returns the description of the site's account. It shows who uses the account.
 func (a agent) description() string {
-	return strings.TrimSuffix("agent of fanout at "+a.config.Site, " at ")
+	return strings.TrimSuffix(sharedDescription+" at "+a.config.Site, " at ")
 }
 
 // owns reports whether no other agent uses an account.
 func (a agent) owns(r *harbor.Robot) bool {
 	return a.config.Site != "" && r.Description == a.description()
+}
+
+// borrows reports whether the agent has the password of an account that another site takes for its own.
+func (a agent) borrows(x *account) bool {
+	ofOneSite := strings.HasPrefix(x.robot.Description, sharedDescription+" at ")
+	return a.config.Site != "" && x.works() && ofOneSite && !a.owns(x.robot)
 }
 
 // chooseAccount returns the site's account among those that it can have. It prefers one that works, then one

@@ -63,6 +63,9 @@ func (s *Setup) removeAccount(ctx context.Context) error {
 
 // removePassword removes the file with the password of an account.
 func (s *Setup) removePassword(ctx context.Context, x *account) error {
+	if s.want.passwordFile == "" { // it was on another machine
+		return nil
+	}
 	if !x.robot.Usable() { // no login can show which file has it
 		return nil
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/service"
 	"github.com/fanout-io/fanout/internal/install/tagrules"
+	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -41,6 +42,9 @@ type Options struct {
 	DryRun bool // change nothing, and return what would change
 	Write  bool // set the missing lines in the configuration
 	Remove bool // delete the account, the webhooks and their secrets
+
+	// Site makes Remove delete the account and the webhooks of another site, whose machine is gone.
+	Site string
 
 	// Env looks up the variables in the configuration.
 	Env func(name string) (string, bool)
@@ -101,6 +105,9 @@ func New(o Options) (*Setup, error) {
 	if err != nil {
 		return nil, &advice.Problem{What: err.Error(), Usage: true}
 	}
+	if err := o.checkSite(); err != nil {
+		return nil, err
+	}
 	s := &Setup{opts: o}
 	if s.agent, err = readAgent(o.ConfigFile, url, o.Env); err != nil {
 		return nil, err
@@ -115,6 +122,11 @@ func New(o Options) (*Setup, error) {
 	if s.want, err = targetOf(o, url, s.agent); err != nil {
 		return nil, err
 	}
+	if o.Site != "" && o.Site != s.agent.config.Site {
+		// The account, the address and the files of the agent on this machine must stay.
+		s.agent = agent{file: s.agent.file, config: &config.Config{Site: o.Site}}
+		s.want, s.systemd = target{url: url, caFile: s.want.caFile}, nil
+	}
 	s.doc = view.HarborSetup{SchemaVersion: view.SchemaVersion, DryRun: o.DryRun, Deleted: o.Remove,
 		Config: s.agent.file, ConfigMissing: !s.agent.configured()}
 	if s.systemd != nil {
@@ -125,6 +137,19 @@ func New(o Options) (*Setup, error) {
 			URL: s.want.hook, SecretFile: s.want.hookSecretFile, Projects: []view.HarborProject{}}
 	}
 	return s, nil
+}
+
+func (o Options) checkSite() error {
+	switch {
+	case o.Site == "":
+	case !o.Remove:
+		return &advice.Problem{What: "--site needs --remove",
+			Hint: "To set up another site, run the command on its machine.", Usage: true}
+	case !config.ValidSite(o.Site):
+		return &advice.Problem{What: fmt.Sprintf("--site %q is not the name of a site", o.Site),
+			Hint: "Write it without its group, such as hq-a.", Usage: true}
+	}
+	return nil
 }
 
 // targetOf completes the options from the agent's configuration.
