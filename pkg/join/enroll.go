@@ -239,6 +239,9 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 			return err
 		}
 	}
+	if err := s.writePushPasswords(key, res.GetHtpasswd()); err != nil {
+		return fmt.Errorf("the passwords for pushes: %w", err)
+	}
 	text, err := s.Config()
 	if err != nil {
 		return err
@@ -247,4 +250,22 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 		return err
 	}
 	return atomicfile.Create(file, text, 0o600)
+}
+
+// writePushPasswords gives a new member of headquarters the users of the other members' registries, unless its own
+// settings say who may push. A file that exists stays as it is.
+func (s *Site) writePushPasswords(key crypto.Signer, sealed []byte) error {
+	headquarters := s.Group == grouppath.Headquarters(s.Group)
+	if len(sealed) == 0 || !headquarters || len(s.RegistryHosts) == 0 || s.Registry.Auth.Enabled() {
+		return nil
+	}
+	users, err := unseal(key, sealed)
+	if err != nil {
+		return err
+	}
+	s.Registry.Auth.Htpasswd = filepath.Join(s.Dir, "htpasswd")
+	if err := atomicfile.Create(s.Registry.Auth.Htpasswd, users, 0o600); !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return nil
 }

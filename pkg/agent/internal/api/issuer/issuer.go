@@ -27,6 +27,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 
+	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/clock"
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
@@ -160,6 +161,9 @@ func (i *Service) admitSite(
 		allowed := i.Config.Rollouts.Checks
 		res.RolloutChecks = &joinv1.RolloutChecks{Any: allowed == nil, Origins: allowed}
 		res.CertificateLifetime = durationpb.New(i.Config.Authority.Lifetime)
+		if res.Htpasswd, err = i.pushPasswords(app, token); err != nil {
+			return nil, status.Errorf(codes.Internal, "copying registry.auth.htpasswd of %s: %v", i.Config.Site, err)
+		}
 	}
 	if file := i.Config.Trust.Root; file != "" && i.Config.Trust.Key != "" {
 		if res.TrustRoot, err = files.ReadFile(file); err == nil {
@@ -178,6 +182,23 @@ func (i *Service) admitSite(
 	i.Events.Normal("SiteJoined", "", fmt.Sprintf("%s of %s got its certificate, with a token of %s", app.GetSite(), app.GetGroup(),
 		token.GetCreatedBy()))
 	return res, nil
+}
+
+// pushPasswords returns the users of this site's registry, encrypted for a new member whose registry serves its
+// network. People can then push there when this machine is lost.
+func (i *Issuer) pushPasswords(app *join.Application, token *catalogv1.JoinToken) ([]byte, error) {
+	file := i.Config.Registry.Auth.Htpasswd
+	if file == "" || len(token.GetRegistryHosts()) == 0 {
+		return nil, nil
+	}
+	users, err := files.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := htpasswd.Parse(file, users); err != nil { // the new agent would not start
+		return nil, err
+	}
+	return join.Seal(app.Key, users)
 }
 
 // tokenOf returns the token with a key, or an error if it does not admit a site or user. The catalog checks whether
