@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
@@ -138,6 +140,24 @@ func testHarborWebhooksByHand(t *testing.T) {
 	h.SetProject("web", harbortest.Project{})
 	h.SetWebhooks("web", harbortest.HookPolicy{Enabled: true, EventTypes: []string{"PUSH_ARTIFACT"}, Targets: []harbortest.HookTarget{{Type: "http", Address: "http://proxy/x/hooks/harbor"}}})
 	if c := m.checkHarbor(t, "webhooks of projects"); c.State != diagnose.CheckWarn || !strings.Contains(c.Detail, "app") || strings.Contains(c.Detail, "web,") {
+		t.Errorf("%+v", c)
+	}
+}
+
+// TestHarborWebhooks_RemovedMember: doctor names the webhook of a member that was removed.
+func TestHarborWebhooks_RemovedMember(t *testing.T) { inWorld(t, testHarborWebhooksRemovedMember) }
+
+func testHarborWebhooksRemovedMember(t *testing.T) {
+	h, m := harborMaster(t)
+	h.Turn(func(k *harbortest.Knobs) { k.WebhookRight = true })
+	h.SetProject("app", harbortest.Project{})
+	h.SetWebhooks("app", harbortest.HookPolicy{Name: "fanout-elsewhere"}, harbortest.HookPolicy{Name: "fanout-lost"})
+	m.start().ready()
+	_, err := m.admin.AddMember(t.Context(), &adminv1.AddMemberRequest{Site: "lost", RaftAddress: freeAddr(t)})
+	must(t, err)
+	_, err = m.admin.RemoveMember(t.Context(), &adminv1.RemoveMemberRequest{Site: "lost"})
+	must(t, err)
+	if c := m.checkHarbor(t, "removed members"); !strings.HasSuffix(c.Fix, m.cfg.Registry.URL+" --remove --site lost") {
 		t.Errorf("%+v", c)
 	}
 }

@@ -203,3 +203,14 @@ func (h hookPolicy) reports() bool {
 
 // WebhookName returns the name of the webhook to the agent of a site.
 func WebhookName(site string) string { return strings.TrimSuffix("fanout-"+site, "-") }
+
+// WebhookSites returns the sites after which the webhooks of a project are named.
+func (c *Client) WebhookSites(ctx context.Context, p Project) (sites []string, err error) {
+	policies, err := c.hookPolicies(ctx, p)
+	for _, h := range policies {
+		if site, found := strings.CutPrefix(h.Name, WebhookName("")+"-"); found {
+			sites = append(sites, site)
+		}
+	}
+	return sites, err
+}

@@ -107,15 +107,15 @@ func add(archive *tar.Writer, file, as string) error {
 	return err
 }
 
-// NotePath returns the file that says when the last backup was made.
-func NotePath(dataDir string) string { return filepath.Join(dataDir, noteFile) }
+// notePath returns the file that says when the last backup was made.
+func notePath(dataDir string) string { return filepath.Join(dataDir, noteFile) }
 
 // Note notes that a backup was made now.
-func Note(dataDir string) error { return atomicfile.Replace(NotePath(dataDir), nil, 0o600) }
+func Note(dataDir string) error { return atomicfile.Replace(notePath(dataDir), nil, 0o600) }
 
 // Last returns when the last backup was made; zero if none is known.
 func Last(dataDir string) time.Time {
-	info, err := os.Stat(NotePath(dataDir))
+	info, err := os.Stat(notePath(dataDir))
 	if err != nil {
 		return time.Time{}
 	}

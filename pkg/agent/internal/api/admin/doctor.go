@@ -4,14 +4,13 @@ import (
 	"context"
 	"errors"
 	"io"
+	"sync"
 
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/expiry"
@@ -36,40 +35,46 @@ func (s *SiteHandlers) Doctor(
 	if err != nil {
 		return err
 	}
-	var mu wait.Lock
-	send := func(r *adminv1.DoctorResponse) error {
-		mu.Hold()
-		defer mu.Unlock()
-		return stream.Send(r)
-	}
-	g, gctx := errgroup.WithContext(ctx)
-	g.Go(func() error {
-		r := &adminv1.DoctorResponse{Site: s.Config.Site, Group: s.Config.Group,
-			Settings: s.Checks.Settings()}
-		for _, c := range s.Checks.Examine(gctx) {
-			r.Checks = append(r.Checks, c.Message())
-		}
-		return send(r)
-	})
+	sites := []string{s.Config.Site}
 	for _, m := range s.Node.Catalog().Members() {
-		if m.GetSite() == s.Config.Site || req.GetHere() || peers.Forwarded(ctx) {
-			continue
+		if m.GetSite() != s.Config.Site && !req.GetHere() && !peers.Forwarded(ctx) {
+			sites = append(sites, m.GetSite())
 		}
-		g.Go(func() error {
-			r, err := s.doctorAt(gctx, m.GetSite(), actor)
-			if gctx.Err() != nil {
-				return gctx.Err()
-			}
-			if err != nil {
-				c := s.Checks.MemberUnreachable("agent", m.GetSite(), err)
-				r = &adminv1.DoctorResponse{Site: m.GetSite(), Group: s.Config.Group,
-					Checks: []*adminv1.Check{c.Message()}}
-			}
-			s.Checks.CompareSettings(r)
-			return send(r)
-		})
 	}
-	return g.Wait()
+	answers := make([]*adminv1.DoctorResponse, len(sites))
+	var asking sync.WaitGroup
+	for i, site := range sites {
+		asking.Go(func() { answers[i] = s.examine(ctx, site, actor) })
+	}
+	asking.Wait()
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	diagnose.Compare(answers)
+	for _, r := range answers {
+		if err := stream.Send(r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// examine returns the checks of this member or of another one.
+func (s *SiteHandlers) examine(ctx context.Context, site, actor string) *adminv1.DoctorResponse {
+	r := &adminv1.DoctorResponse{Site: site, Group: s.Config.Group}
+	if site != s.Config.Site {
+		answer, err := s.doctorAt(ctx, site, actor)
+		if err == nil {
+			return answer
+		}
+		r.Checks = append(r.Checks, s.Checks.MemberUnreachable("agent", site, err).Message())
+		return r
+	}
+	r.Settings, r.Essentials = s.Checks.Settings(), s.Checks.Essentials()
+	for _, c := range s.Checks.Examine(ctx) {
+		r.Checks = append(r.Checks, c.Message())
+	}
+	return r
 }
 
 // doctorAt asks another member to check itself.

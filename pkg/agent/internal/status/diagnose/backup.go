@@ -7,15 +7,19 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
-// backupAge is how long headquarters may go without a backup.
-const backupAge = 7 * 24 * time.Hour
+const (
+	// backupAge is how long a machine of headquarters may go without a backup.
+	backupAge = 7 * 24 * time.Hour
+
+	backupCheck = "backup"
+	makeBackups = "run fanoutctl backup FILE on this machine every day, or: systemctl enable --now fanout-backup.timer"
+)
 
 // checkBackup checks the age of the last backup on this machine of headquarters.
 func (d *Doctor) checkBackup(now time.Time) Check {
 	snap, due := d.Node.Catalog(), false
 	for oldest := range snap.Since(0) {
-		// Of several members, another one may make the backups.
-		due = len(snap.Members()) == 1 && now.Sub(oldest.GetPublishedAt().AsTime()) > backupAge
+		due = now.Sub(oldest.GetPublishedAt().AsTime()) > backupAge
 		break
 	}
 	return judgeBackup(d.Config.DataDir, due, now)
@@ -23,17 +27,16 @@ func (d *Doctor) checkBackup(now time.Time) Check {
 
 // judgeBackup is checkBackup for a data directory. due means that there should be a backup by now.
 func judgeBackup(dataDir string, due bool, now time.Time) Check {
-	const name, fix = "backup", "run fanoutctl backup FILE on this machine every day, or: systemctl enable --now fanout-backup.timer"
+	const name = backupCheck
 	last := backup.Last(dataDir)
 	hours := int(max(now.Sub(last), 0).Hours())
 	switch {
 	case last.IsZero() && due:
-		return Warn(name, "none was made on this machine, which is the only one of headquarters", fix)
+		return Warn(name, "none was made on this machine", makeBackups)
 	case last.IsZero():
 		return ok(name, "none was made on this machine yet; fanoutctl backup makes one")
 	case now.Sub(last) > backupAge:
-		return Warn(name, "the last one on this machine is "+phrase.Count(hours/24, "day")+" old",
-			fix+"; if another member makes the backups, delete "+backup.NotePath(dataDir))
+		return Warn(name, "the last one on this machine is "+phrase.Count(hours/24, "day")+" old", makeBackups)
 	}
 	return ok(name, "the last one on this machine is less than "+phrase.Count(hours+1, "hour")+" old")
 }

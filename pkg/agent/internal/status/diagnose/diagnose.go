@@ -1,5 +1,11 @@
 // Package diagnose finds out what is wrong: with this agent and its registry (doctor), with a site that is about to
 // receive content (readiness), and with a ref at a site (why).
+//
+// A group must survive the loss of any machine. The agents replicate the catalog and the authority. Everything else on
+// a machine belongs to the people who run it: join copies it once, and no agent overwrites it. So each member tells
+// doctor what it has, and the member that was asked compares the answers: see Compare. Settings must be equal.
+// Essentials, such as the signing key, have a version, and a member with a lower one gets a warning. Members that do
+// not report an item are left out of its comparison. Nothing of this is stored.
 package diagnose
 
 import (
@@ -146,6 +152,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks = append(checks, d.checkAccess(), d.checkDisk())
 	checks = append(checks, d.checkLogin(ctx)...)
 	checks = append(checks, d.checkTrust(d.Env.Now())...)
+	checks = append(checks, checkRootKey(d.Config, len(d.Node.Catalog().Members()))...)
 	checks = append(checks, d.checkParents(ctx)...)
 	if who := serving.Clients(d.Config); who != "" {
 		checks = append(checks, ok("registry clients", who))

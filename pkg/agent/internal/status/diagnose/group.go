@@ -61,7 +61,29 @@ func (d *Doctor) checkMembership() Check {
 			"with fanoutctl member remove, "+
 			"move 'raft' and 'store' out of its dataDir, and add it again with fanoutctl member add")
 	}
+	if members := d.unlistedMembers(); members != "" {
+		return Warn(name, "raft.members lists no other member, so with an empty dataDir this site would not find "+
+			"its group, and could create a second one", "set raft.members to "+members+", and restart the agent")
+	}
 	return ok(name, "a member of "+d.Config.Group)
+}
+
+// unlistedMembers returns a value for raft.members if the group has other members, and that key lists none of them.
+// That is so on the first machine of a group that has grown.
+func (d *Doctor) unlistedMembers() string {
+	var entries []string
+	for _, m := range d.Node.Catalog().Members() {
+		if _, listed := d.Config.Raft.Members[m.GetSite()]; listed && m.GetSite() != d.Config.Site {
+			return ""
+		}
+		if m.GetRaftAddress() != "" {
+			entries = append(entries, fmt.Sprintf("%s: %q", m.GetSite(), m.GetRaftAddress()))
+		}
+	}
+	if len(entries) < 2 {
+		return ""
+	}
+	return "{" + strings.Join(entries, ", ") + "}"
 }
 
 // checkClones returns a failed check for each machine that was cloned, in this group or below it.

@@ -61,6 +61,7 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	out = append(out, checkExpiry(ctx, client, rights, command)...)
 	if d.Config.Headquarters() {
 		out = append(out, d.checkProjects(ctx, client, projects, command))
+		out = append(out, d.checkRemovedMembers(ctx, client, projects)...)
 	}
 	return out
 }
@@ -147,6 +148,23 @@ func (d *Doctor) checkProjects(ctx context.Context, client *harbor.Client, proje
 		return Warn(name, fmt.Sprintf("missing in %s, so %s", phrase.List(without, 10), lacks), fix)
 	}
 	return ok(name, "each project has one")
+}
+
+// checkRemovedMembers names the removed members that Harbor still notifies. It retries each of their webhooks, and
+// their accounts still work. One project tells that, since a member gives its webhook to all.
+func (d *Doctor) checkRemovedMembers(ctx context.Context, client *harbor.Client, projects []harbor.Project) (out []Check) {
+	if len(projects) == 0 {
+		return nil
+	}
+	sites, _ := client.WebhookSites(ctx, projects[0]) // checkProjects reports a failure
+	for _, site := range sites {
+		if d.Node.Catalog().Member(site).GetRemoved() {
+			command := harbor.SetupCommand(d.Config.Registry.URL, d.Explainer.ConfigFile, false)
+			out = append(out, Warn("removed members", "Harbor still sends webhooks to "+site+", which was removed",
+				asAdministrator+command+" --remove --site "+site))
+		}
+	}
+	return out
 }
 
 // webhookArrives reports whether Harbor reaches this agent. If no webhook came lately, it pushes something and waits for

@@ -3,13 +3,16 @@ package diagnose
 import (
 	"crypto/sha256"
 	"encoding/hex"
+	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // The catalog has the settings of a group on which all members agree, and checkSettings compares them. There are more
@@ -19,8 +22,43 @@ import (
 func (d *Doctor) Settings() map[string]string {
 	out := map[string]string{}
 	for key, value := range leaderSettings(d.Config) {
-		sum := sha256.Sum256([]byte(strings.Join(value, "\n")))
-		out[key] = hex.EncodeToString(sum[:8])
+		out[key] = checksum(value)
+	}
+	for key, value := range registrySettings(d.Config) {
+		out[key] = checksum([]string{value})
+	}
+	if !d.Config.Headquarters() && !d.Config.Witness() { // any such member can become the carrier
+		out["limits.download"] = checksum([]string{strconv.FormatBool(d.limitsDownload())})
+	}
+	return out
+}
+
+func checksum(lines []string) string {
+	sum := sha256.Sum256([]byte(strings.Join(lines, "\n")))
+	return hex.EncodeToString(sum[:8])
+}
+
+// limitsDownload reports whether limits.download is set. It prefers the file, since a reload changes this key.
+func (d *Doctor) limitsDownload() bool {
+	if d.File != nil {
+		if c, err := d.File.Load(); err == nil {
+			return c.Limits.Download > 0
+		}
+	}
+	return d.Config.Limits.Download > 0
+}
+
+// registrySettings returns the settings that should be equal at those members whose registry needs them.
+func registrySettings(c *config.Config) map[string]string {
+	if c.Witness() {
+		return nil
+	}
+	out := map[string]string{"mode": strconv.FormatBool(c.Mode == config.ModeShadow)}
+	switch r := c.Registry; {
+	case r.Type == registry.TypeHarbor:
+		out["registry.projects"] = fmt.Sprint(r.Projects)
+	case r.Type == registry.TypeOCI && c.Headquarters():
+		out["registry.repositories"] = strings.Join(slices.Sorted(slices.Values(r.Repositories.List())), " ")
 	}
 	return out
 }
@@ -54,20 +92,23 @@ func leaderSettings(c *config.Config) map[string][]string {
 	return out
 }
 
-// CompareSettings adds a check to the answer of another member if its settings differ from those here.
-func (d *Doctor) CompareSettings(r *adminv1.DoctorResponse) {
-	var differ []string
-	own := d.Settings()
-	for _, key := range slices.Sorted(maps.Keys(own)) {
-		if theirs, known := r.GetSettings()[key]; known && theirs != own[key] {
-			differ = append(differ, key)
+// compareSettings adds a check to the answer of a member if a setting differs from that of the first member that
+// reports it.
+func compareSettings(r *adminv1.DoctorResponse, members []*adminv1.DoctorResponse) {
+	differ := map[string][]string{} // keys, by the other member
+	for _, key := range slices.Sorted(maps.Keys(r.GetSettings())) {
+		first := members[slices.IndexFunc(members, func(m *adminv1.DoctorResponse) bool {
+			_, reported := m.GetSettings()[key]
+			return reported
+		})]
+		if first.GetSettings()[key] != r.GetSettings()[key] {
+			differ[first.GetSite()] = append(differ[first.GetSite()], key)
 		}
 	}
-	if len(differ) == 0 {
-		return
+	for _, site := range slices.Sorted(maps.Keys(differ)) {
+		keys := strings.Join(differ[site], ", ")
+		r.Checks = append(r.Checks, Warn("settings of all members", "it has other values than "+site+" in "+keys+
+			", so the group behaves differently when another member takes over",
+			"set "+keys+" to the same in the configuration of all members of "+r.GetGroup()+", and restart them").Message())
 	}
-	keys := strings.Join(differ, ", ")
-	r.Checks = append(r.Checks, Warn("settings of all members", "it has other values than "+d.Config.Site+" in "+keys+
-		", so the group behaves differently when another member leads it",
-		"set "+keys+" to the same in the configuration of all members of "+d.Config.Group+", and restart them").Message())
 }

@@ -24,7 +24,8 @@ func TestCompareSettings(t *testing.T) {
 		change(c)
 		return doctorOf(c)
 	}
-	here := member(func(*config.Config) {})
+	here := &adminv1.DoctorResponse{Site: "hq-a", Settings: member(func(*config.Config) {}).Settings()}
+	witness := &adminv1.DoctorResponse{Site: "hq-w", Settings: member(func(c *config.Config) { c.Registry.Type = "none" }).Settings()}
 	for name, tt := range map[string]struct {
 		change func(*config.Config)
 		want   string // keys; empty: nothing differs
@@ -34,13 +35,14 @@ func TestCompareSettings(t *testing.T) {
 		"no checks":            {func(c *config.Config) { c.Rollouts.Checks = []string{} }, "rollouts.checks"},
 		"all checks":           {func(c *config.Config) { c.Rollouts.Checks = nil }, "rollouts.checks"},
 		"no login at a check":  {func(c *config.Config) { c.Rollouts.Logins = nil }, "rollouts.logins"},
+		"shadow mode":          {func(c *config.Config) { c.Mode = config.ModeShadow }, "mode"},
 		"no notifications":     {func(c *config.Config) { c.Notify = nil }, "notify"},
 		"an address in a file": {func(c *config.Config) { c.Notify = []config.Notify{{URLFile: file}} }, ""},
 		"other logins": {func(c *config.Config) { c.OIDC.Issuer, c.Trust.Records = "https://login", "signed" },
 			"oidc, trust.records"},
 	} {
 		r := &adminv1.DoctorResponse{Site: "hq-b", Settings: member(tt.change).Settings()}
-		here.CompareSettings(r)
+		Compare([]*adminv1.DoctorResponse{witness, here, r})
 		if tt.want == "" && len(r.GetChecks()) > 0 || tt.want != "" && (len(r.GetChecks()) != 1 ||
 			!strings.Contains(r.GetChecks()[0].GetDetail(), "in "+tt.want+",")) {
 			t.Errorf("%s: %v", name, r.GetChecks())
@@ -52,7 +54,7 @@ func TestCompareSettings(t *testing.T) {
 		}
 	}
 	earlier := &adminv1.DoctorResponse{Site: "hq-b"}
-	if here.CompareSettings(earlier); len(earlier.GetChecks()) > 0 {
+	if Compare([]*adminv1.DoctorResponse{here, earlier}); len(earlier.GetChecks()) > 0 {
 		t.Errorf("a member that does not report them: %v", earlier)
 	}
 }

@@ -2,9 +2,12 @@ package diagnose
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
@@ -41,4 +44,18 @@ func judgeTrust(st tree.TrustStatus, keyless bool, now time.Time) Check {
 		return Warn(name, detail, renew)
 	}
 	return ok(name, detail)
+}
+
+// checkRootKey warns if the private root key is still where init has written it. A group of one member gets no such
+// warning, since checkQuorum already says that it depends on this machine.
+func checkRootKey(c *config.Config, members int) []Check {
+	if c.Trust.Root == "" || members < 2 {
+		return nil
+	}
+	file := filepath.Join(filepath.Dir(c.Trust.Root), "root.key")
+	if _, err := os.Stat(file); err != nil {
+		return nil
+	}
+	return []Check{Warn("root key", file+" is still on this machine; neither the other members nor backups get it, "+
+		"and without it nobody can renew the signing key", "move "+file+" to a safe place on a machine that runs no agent")}
 }

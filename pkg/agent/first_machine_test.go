@@ -1,0 +1,105 @@
+package agent
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/crypto/bcrypt"
+	"google.golang.org/grpc"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/install/backup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// restartWith replaces a part of a site's configuration.
+func (s *joined) restartWith(old, text string) {
+	s.stop()
+	was, err := os.ReadFile(s.file)
+	must(s.t, err)
+	must(s.t, os.WriteFile(s.file, bytes.Replace(was, []byte(old), []byte(text), 1), 0o600))
+	s.start()
+}
+
+// TestJoin_PushPasswords: a new member of headquarters gets the passwords for pushes, and a province does not.
+func TestJoin_PushPasswords(t *testing.T) { inWorld(t, testJoinPushPasswords) }
+
+func testJoinPushPasswords(t *testing.T) {
+	f := newIssuing(t, time.Hour)
+	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
+	must(t, err)
+	users, line := filepath.Join(t.TempDir(), "htpasswd"), fmt.Sprintf("root:%s\n", hash)
+	must(t, os.WriteFile(users, []byte(line), 0o600))
+	machine, _, _ := strings.Cut(f.hq.Config.Fabric.Listen, ":")
+	f.hq.restartWith("type: none", fmt.Sprintf("type: embedded\n  listen: %s:5000\n  auth: {htpasswd: %q}", machine, users))
+	for _, tt := range []struct{ group, site, before, want string }{
+		{"hq/gd", "gd-a", "", ""}, {"hq", "hq-b", "", line}, {"hq", "hq-c", "other-" + line, "other-" + line},
+	} {
+		host := tt.site + ".example.com"
+		e := f.token(tt.group, tt.site, time.Hour, host)
+		e.Site.Registry, e.Site.RegistryHosts = config.Registry{Listen: e.Site.Host + ":5000"}, []string{host}
+		if tt.before != "" {
+			must(t, os.MkdirAll(e.Site.Dir, 0o700))
+			must(t, os.WriteFile(filepath.Join(e.Site.Dir, "htpasswd"), []byte(tt.before), 0o600))
+		}
+		file, err := e.Enroll(t.Context())
+		must(t, err)
+		s := &joined{t: t, file: file}
+		s.start()
+		if got, _ := os.ReadFile(s.Config.Registry.Auth.Htpasswd); string(got) != tt.want {
+			t.Errorf("%s has the users %q, want %q", tt.site, got, tt.want)
+		}
+	}
+}
+
+// doctorWarnings collects the fixes of doctor's warnings, by site and check.
+type doctorWarnings struct {
+	grpc.ServerStream
+	t     *testing.T
+	fixes map[string]string
+}
+
+func (w *doctorWarnings) Context() context.Context { return w.t.Context() }
+
+func (w *doctorWarnings) Send(r *adminv1.DoctorResponse) error {
+	for _, c := range r.GetChecks() {
+		if c.GetState() == diagnose.CheckWarn {
+			w.fixes[r.GetSite()+": "+c.GetName()] = c.GetMend()
+		}
+	}
+	return nil
+}
+
+// TestDoctor_FirstMachine: each member names what depends on the first machine. After the fix for raft.members, that
+// machine returns to its group with an empty disk.
+func TestDoctor_FirstMachine(t *testing.T) { inWorld(t, testDoctorFirstMachine) }
+
+func testDoctorFirstMachine(t *testing.T) {
+	all := newIssuing(t, time.Hour).members()
+	first := all[0]
+	must(t, backup.Note(first.Config.DataDir))
+	var fix string
+	for _, asked := range all {
+		w := &doctorWarnings{t: t, fixes: map[string]string{}}
+		must(t, asked.admin.Doctor(&adminv1.DoctorRequest{}, w))
+		for check, want := range map[string]bool{"hq-a: backup": false, "hq-b: backup": true, "hq-c: backup": true,
+			"hq-a: membership": true, "hq-b: membership": false} {
+			if _, warns := w.fixes[check]; warns != want {
+				t.Fatalf("doctor at %s, %s: %q", asked.Config.Site, check, w.fixes)
+			}
+		}
+		fix = w.fixes["hq-a: membership"]
+	}
+	members := fix[strings.Index(fix, "{") : strings.Index(fix, "}")+1]
+	first.restartWith("members:\n    hq-a:", "members: "+members+" #")
+	first.restartWith(first.Config.DataDir, t.TempDir())
+	first.voters(len(all))
+}

@@ -1,0 +1,163 @@
+package diagnose
+
+import (
+	"cmp"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/install/backup"
+	"github.com/fanout-io/fanout/internal/install/serving"
+	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/trust"
+)
+
+// Essentials returns what this member needs on its own machine if another member has it, and whether it has it.
+func (d *Doctor) Essentials() (out []*adminv1.Essential) {
+	c := d.Config
+	if c.Headquarters() {
+		out = append(out, d.recentBackup(d.Env.Now()))
+	}
+	if c.Trust.Key != "" {
+		out = append(out, d.signingKey())
+	}
+	if !c.Headquarters() || c.Witness() {
+		return out
+	}
+	out = append(out, d.reachableRegistry())
+	switch c.Registry.Type {
+	case registry.TypeHarbor:
+		return append(out, d.harborWebhooks())
+	case registry.TypeOCI:
+		return append(out, d.otherWebhooks())
+	}
+	if c.Registry.Auth.Enabled() {
+		out = append(out, d.pushPasswords())
+	}
+	return append(out, d.reachableMetrics()) // beside another registry, the port is open for its webhooks
+}
+
+// versionIf returns the version of something that a member either has or lacks.
+func versionIf(has bool) uint64 {
+	if has {
+		return 1
+	}
+	return 0
+}
+
+func (d *Doctor) recentBackup(now time.Time) *adminv1.Essential {
+	return &adminv1.Essential{Name: backupCheck, Version: versionIf(now.Sub(backup.Last(d.Config.DataDir)) <= backupAge),
+		Problem: "{site} has made a backup in the last week, but this machine has not", Mend: makeBackups}
+}
+
+// signingKey reports the file, and not the keys that this member has learned: it needs the file when it leads.
+func (d *Doctor) signingKey() *adminv1.Essential {
+	e := &adminv1.Essential{Name: "signed records",
+		Problem: "{site} has a newer signing key in trust.key, and each member signs with its own file while it leads",
+		Mend:    "copy the file of trust.key from {site} to " + d.Config.Trust.Key + ", and let the agent's user read it"}
+	data, err := files.ReadFile(d.Config.Trust.Key)
+	if err != nil {
+		return e
+	}
+	if _, _, keys, err := trust.DecodeSigning(nil, data); err == nil { // checkTrust reports a wrong signature
+		e.Version = keys.Version
+	}
+	return e
+}
+
+func (d *Doctor) reachableRegistry() *adminv1.Essential {
+	return &adminv1.Essential{Name: "registry clients", Version: versionIf(len(serving.URLs(d.Config)) > 0),
+		Problem: "only this machine can push to its registry, so it can't replace that of {site}",
+		Mend: "to use a Harbor, run fanoutctl harbor setup --url URL --write on this machine; " +
+			"otherwise give the registry a host (docs/clusters.md)"}
+}
+
+func (d *Doctor) harborWebhooks() *adminv1.Essential {
+	return &adminv1.Essential{Name: webhooksOfProjects, Version: versionIf(d.Config.Webhook.URL != ""),
+		Problem: "{site} has webhook.url, but this agent has not, so on its own it finds pushes only by the sweep",
+		Mend:    asAdministrator + d.Explainer.HarborSetup(true)}
+}
+
+func (d *Doctor) otherWebhooks() *adminv1.Essential {
+	return &adminv1.Essential{Name: "webhooks", Version: versionIf(d.Config.Webhook.SecretFile != ""),
+		Problem: "{site} has webhook.secretFile, but this agent has not, so on its own it may find pushes only by the sweep",
+		Mend:    `let the registry notify this agent, too: see "Webhooks of distribution" in docs/install.md`}
+}
+
+// pushPasswords takes the file that was changed last as the right one. Its checksum reveals no password, since the
+// file has random salts.
+func (d *Doctor) pushPasswords() *adminv1.Essential {
+	file := d.Config.Registry.Auth.Htpasswd
+	e := &adminv1.Essential{Name: "passwords for pushes",
+		Problem: "the passwords in the htpasswd file of {site} do not work at this registry",
+		Mend:    "copy the file of registry.auth.htpasswd from {site}, set that key here, and restart the agent"}
+	data, err := files.ReadFile(file)
+	info, statErr := os.Stat(file)
+	if err != nil || statErr != nil {
+		return e
+	}
+	e.Version = uint64(max(info.ModTime().UnixNano(), 1))
+	e.Checksum = checksum(slices.Sorted(strings.FieldsSeq(string(data))))
+	e.Problem = "the htpasswd file of {site} is newer and differs, so other passwords work there than here"
+	e.Mend = "check that the file of registry.auth.htpasswd at {site} has the right users, and copy it to " + file
+	return e
+}
+
+func (d *Doctor) reachableMetrics() *adminv1.Essential {
+	return &adminv1.Essential{Name: "metrics", Version: versionIf(hosts.Remote(hosts.OfURL("//" + d.Config.HTTP.Listen))),
+		Problem: "other machines can read the metrics of {site}, but not those here, and only the leader reports on all sites",
+		Mend:    "set http.listen as at {site}, restart the agent, and let Prometheus scrape it (docs/monitoring.md)"}
+}
+
+// Compare adds a warning to the answer of each member that could not take over from another one.
+func Compare(members []*adminv1.DoctorResponse) {
+	for _, m := range members {
+		compareSettings(m, members)
+		for _, own := range m.GetEssentials() {
+			site, best := newest(members, own.GetName())
+			if equivalent(own, best) {
+				continue
+			}
+			fill := strings.NewReplacer("{site}", site).Replace
+			addWarning(m, Warn(own.GetName(), fill(own.GetProblem()), fill(own.GetMend())))
+		}
+	}
+}
+
+// newest returns the highest version of an essential. Of the members that have it, it returns the first by name, so
+// that the result is the same at each member.
+func newest(members []*adminv1.DoctorResponse, name string) (site string, best *adminv1.Essential) {
+	for _, m := range members {
+		for _, e := range m.GetEssentials() {
+			better := cmp.Or(cmp.Compare(e.GetVersion(), best.GetVersion()), cmp.Compare(site, m.GetSite())) > 0
+			if e.GetName() == name && (best == nil || better) {
+				site, best = m.GetSite(), e
+			}
+		}
+	}
+	return site, best
+}
+
+func equivalent(a, b *adminv1.Essential) bool {
+	if a.GetChecksum() != "" {
+		return a.GetChecksum() == b.GetChecksum()
+	}
+	return a.GetVersion() == b.GetVersion()
+}
+
+// addWarning adds a warning to an answer, in place of the passed check with the same name. It does not repeat a
+// check that already has the same fix.
+func addWarning(r *adminv1.DoctorResponse, warning Check) {
+	i := slices.IndexFunc(r.GetChecks(), func(c *adminv1.Check) bool { return c.GetName() == warning.Name })
+	switch {
+	case i >= 0 && r.Checks[i].GetState() == CheckOK:
+		r.Checks[i] = warning.Message()
+	case i < 0 || r.Checks[i].GetMend() != warning.Fix:
+		r.Checks = append(r.Checks, warning.Message())
+	}
+}
