@@ -38,6 +38,7 @@ type leadership struct {
 	cancel        context.CancelCauseFunc
 	done          chan struct{}
 	began         time.Time
+	elected       time.Time // began, by the time that the agent trusts
 	proposals     chan *proposal
 	confirmations chan chan error
 	table         *health.Table
@@ -108,7 +109,8 @@ func (n *Node) leadWhenElected(ctx context.Context, r *raft.Raft) {
 
 func (n *Node) newLeadership(ctx context.Context, r *raft.Raft) *leadership {
 	l := &leadership{
-		n: n, raft: r, done: make(chan struct{}), began: time.Now(), proposals: make(chan *proposal),
+		n: n, raft: r, done: make(chan struct{}), began: time.Now(), elected: n.cfg.Env.Now(),
+		proposals:     make(chan *proposal),
 		confirmations: make(chan chan error), table: health.NewTable(n.memberSite),
 		followers: map[string]*follower{}, children: map[string]*child{}, joins: map[string]*catalogv1.Member{},
 		claims: map[string]*claim{}, clones: map[string]clone{}, refused: map[string]bool{},

@@ -41,6 +41,7 @@ import (
 	"maps"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -274,6 +275,14 @@ func (n *Node) Catalog() *catalog.Snapshot { return n.fsm.snapshot() }
 // Watch returns a channel that receives after each change of the catalog, and a function that stops the
 // watch.
 func (n *Node) Watch() (<-chan struct{}, func()) { return n.fsm.changed.Watch() }
+
+// RootSince returns when this member became the root; zero if it is not the root.
+func (n *Node) RootSince() time.Time {
+	if l := n.leadership.Load(); l != nil {
+		return l.elected
+	}
+	return time.Time{}
+}
 
 // IsRoot reports whether this member is the root of its group.
 func (n *Node) IsRoot() bool { return n.leadership.Load() != nil }

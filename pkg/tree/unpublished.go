@@ -1,6 +1,10 @@
 package tree
 
-import treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+import (
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
 
 // Heartbeats carry downward what headquarters' registries have and the catalog does not, so that a site below
 // can report that there may be something newer. This is not stored in the catalog, because it is true only at
@@ -9,8 +13,14 @@ import treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 // unpublishedAtHeadquarters returns what this group's leader knows of unpublished pushes at headquarters.
 func (l *leadership) unpublishedAtHeadquarters() *treev1.Unpublished {
-	if l.n.cfg.headquarters() {
-		return l.table.Unpublished(l.n.cfg.Group)
+	if !l.n.cfg.headquarters() {
+		return l.attach.unpublishedAbove()
 	}
-	return l.attach.unpublishedAbove()
+	known := l.table.Unpublished(l.n.cfg.Group)
+	for _, r := range known.GetUnread() {
+		if r.GetSince() == nil { // the member has never reported to this leader
+			r.Since = timestamppb.New(l.elected)
+		}
+	}
+	return known
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/wording"
@@ -130,6 +131,12 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 		if q.err == nil || q.of.digest != "" && news[q.of.ref] != nil {
 			continue
 		}
+		sameRegistry := func(other *question) bool {
+			return other.err == nil && other.of == q.of && pl.Desired.Storage(other.site) == pl.Desired.Storage(q.site)
+		}
+		if slices.ContainsFunc(questions, sameRegistry) {
+			continue // another member has read the registry that they share
+		}
 		warning, err := pl.judgeSilent(q.of, q.site, q.err, news[q.of.ref] != nil)
 		if err != nil {
 			return nil, nil, err
@@ -156,11 +163,23 @@ func (pl *Planner) judgeSilent(p promotable, site string, err error, found bool)
 	}
 	why := fmt.Sprintf("%s can't say whether a newer %s was pushed there: %s", site, p.ref, wording.Of(err))
 	_, rec := pl.Desired.Record(p.ref)
-	lost := pl.lostSince(site)
-	if found || !lost.IsZero() && rec.GetPublishedAt().AsTime().Sub(lost) > causes.MaxClockDifference {
+	if found || pl.publishedAfterLoss(rec, site) {
 		return why, nil
 	}
 	return "", status.Errorf(codes.FailedPrecondition, "%s%s", why, pl.offerPublished(p))
+}
+
+// publishedAfterLoss reports whether a record was published after the contact with a member was lost.
+func (pl *Planner) publishedAfterLoss(rec *catalogv1.Record, site string) bool {
+	published := rec.GetPublishedAt().AsTime()
+	if lost := pl.lostSince(site); !lost.IsZero() {
+		return published.Sub(lost) > causes.MaxClockDifference
+	}
+	// A root knows no last contact with a member that failed before its election, such as the previous root.
+	h := overview.FindSite(pl.Node.Health(), site)
+	neverReported := states.OfSite(h).Silent()
+	elected := pl.Node.RootSince()
+	return neverReported && !elected.IsZero() && !published.Before(elected) && rec.GetOrigin() != site
 }
 
 // lostSince returns since when a member is away or can't read its registry; zero if it can, or if that is not known.
