@@ -11,10 +11,12 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
@@ -25,15 +27,61 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// rolloutIDLength is the number of characters in the ID of a rollout.
-const rolloutIDLength = 10
+// The ID of a rollout has rolloutIDLength characters of rolloutIDAlphabet.
+const (
+	rolloutIDLength   = 10
+	rolloutIDAlphabet = "abcdefghijklmnopqrstuvwxyz234567"
+)
 
 // StartRollout implements adminv1.AdminServiceServer.
 func (s *RolloutHandlers) StartRollout(
 	ctx context.Context, req *adminv1.StartRolloutRequest,
 ) (*adminv1.StartRolloutResponse, error) {
 	return atHeadquarters(ctx, s.Base, "promote", route.ChangeCatalog, req, adminv1.AdminServiceClient.StartRollout,
-		s.startRollout)
+		s.startOnce)
+}
+
+// startOnce starts a rollout, unless an earlier attempt of the same request has started it.
+func (s *RolloutHandlers) startOnce(
+	ctx context.Context, req *adminv1.StartRolloutRequest, actor string,
+) (*adminv1.StartRolloutResponse, error) {
+	id := req.GetRolloutId()
+	if id == "" || req.GetDryRun() {
+		return s.startRollout(ctx, req, actor)
+	}
+	if len(id) != rolloutIDLength || strings.Trim(id, rolloutIDAlphabet) != "" {
+		return nil, status.Errorf(codes.InvalidArgument, "rollout_id must have %d characters from a-z and 2-7", rolloutIDLength)
+	}
+	r, err := s.Node.Catalog().FindRollout(id)
+	if err != nil {
+		return nil, status.Error(codes.Internal, wording.Error(err))
+	}
+	if r == nil {
+		resp, err := s.startRollout(ctx, req, actor)
+		// The earlier attempt may have been committed meanwhile. Then this one was refused because of it.
+		r = s.Node.Catalog().Rollout(id)
+		if err == nil || r == nil {
+			return resp, err
+		}
+	}
+	if r.GetActor() != actor {
+		return nil, status.Errorf(codes.AlreadyExists, "another user has started rollout %s; choose another rollout_id", id)
+	}
+	if err := mayPublish(ctx, slices.Concat(r.GetItems(), r.GetUnchanged())); err != nil {
+		return nil, err
+	}
+	resp := &adminv1.StartRolloutResponse{Rollout: r}
+	if catalog.Ended(r) {
+		return resp, nil
+	}
+	// The root may have failed before it ended the rollouts that this one replaces.
+	if err := mayEnd(ctx, s.Planner.Ends(req, r.GetItems())); err != nil {
+		return nil, err
+	}
+	if req.GetSupersede() && proto.Equal(req.GetRelease(), r.GetRelease()) {
+		resp.Warnings = s.Planner.EndReplaced(ctx, r, req.GetOthers(), actor)
+	}
+	return resp, nil
 }
 
 func (s *RolloutHandlers) startRollout(
@@ -74,17 +122,16 @@ func (s *RolloutHandlers) startRollout(
 		return &adminv1.StartRolloutResponse{Rollout: before, Existing: true, Versions: plans.Versions(ctx, asked)}, nil
 	}
 	ends := plans.Ends(req, items)
-	for _, r := range ends {
-		if err := mayPublish(ctx, r.GetItems()); err != nil {
-			return nil, status.Errorf(codes.PermissionDenied, "this would end rollout %s: %s", r.GetId(), status.Convert(err).Message())
-		}
+	if err := mayEnd(ctx, ends); err != nil {
+		return nil, err
 	}
 	resp := &adminv1.StartRolloutResponse{Warnings: warnings}
 	for _, w := range planWarnings {
 		resp.Warnings = append(resp.Warnings, w.String())
 	}
 	plans.RolledBack(items, unchanged, resp)
-	start := &catalogv1.StartRollout{Rollout: &catalogv1.Rollout{Id: strings.ToLower(rand.Text()[:rolloutIDLength]),
+	id := cmp.Or(req.GetRolloutId(), strings.ToLower(rand.Text()[:rolloutIDLength]))
+	start := &catalogv1.StartRollout{Rollout: &catalogv1.Rollout{Id: id,
 		Items: items, Unchanged: unchanged, Plan: p, Release: req.GetRelease()}, Supersede: req.GetSupersede(), Others: req.GetOthers(),
 		DespiteRollback: req.GetDespiteRollback()}
 	start.Rollout.Urgent = req.GetUrgent() && s.Node.Catalog().Level() >= catalog.LifecycleLevel
@@ -127,6 +174,16 @@ func (s *RolloutHandlers) awaitRollbacks(ctx context.Context, req *adminv1.Start
 			return
 		}
 	}
+}
+
+// mayEnd returns an error if the caller may not end some rollouts.
+func mayEnd(ctx context.Context, ends []*catalogv1.Rollout) error {
+	for _, r := range ends {
+		if err := mayPublish(ctx, r.GetItems()); err != nil {
+			return status.Errorf(codes.PermissionDenied, "this would end rollout %s: %s", r.GetId(), status.Convert(err).Message())
+		}
+	}
+	return nil
 }
 
 // mayPublish returns an error if the caller may not change the refs of a rollout.

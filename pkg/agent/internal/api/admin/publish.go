@@ -115,6 +115,24 @@ func (s *PublishHandlers) Publish(
 	if !desired.Publishable(settings.GetPublish(), ref) {
 		return overview.NotPublishable(ref)
 	}
+	return s.publishTag(req, ref, actor, stream)
+}
+
+// publishTag publishes the push of a tag, at the member whose registry has it.
+func (s *PublishHandlers) publishTag(
+	req *adminv1.PublishRequest, ref catalog.Ref, actor string, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
+) error {
+	ctx := stream.Context()
+	if mayBePushedElsewhere(ctx, req) {
+		site, err := s.findPush(ctx, ref, actor)
+		if err != nil {
+			return err
+		}
+		if site != "" {
+			from, err := s.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, actor), req)
+			return route.Relay(from, err, stream.Send)
+		}
+	}
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
 	rec, err := s.publishScanned(ctx, req, ref, actor, stream.Send)
 	if errors.Is(err, errNothingNew) || errors.As(err, new(*causes.IncompleteError)) {
