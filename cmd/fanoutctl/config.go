@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -19,7 +20,10 @@ func (a *app) configCommand() *cobra.Command {
 		Short: "Manage contexts: agents and the certificates to use with them",
 		Long: `A context stores the address of an agent, and the certificate to use with it, under a name.
 Contexts are stored in $XDG_CONFIG_HOME/fanout/config.yaml, by default
-~/.config/fanout/config.yaml.`,
+~/.config/fanout/config.yaml.
+
+A context may have several addresses, separated by commas. With each command, it also learns the
+other members of the agent's group. They are used when its own addresses can't answer.`,
 		Example: `  fanoutctl config set prod --server hq.example.com:7400 --tls-cert alice/tls.crt --tls-key alice/tls.key \
       --tls-ca alice/ca.crt
   fanoutctl config use prod`,
@@ -39,7 +43,7 @@ func (a *app) configViewCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.print(viewDoc{conf, contextsDoc(conf)})
+			return a.print(viewDoc{conf, a.contextsDoc(conf)})
 		},
 	}
 }
@@ -64,7 +68,7 @@ func (a *app) configContextsCommand() *cobra.Command {
 		Aliases: []string{"list", "ls", "get-contexts"},
 		Short:   "List the contexts; * marks the current one",
 		Long: `List the contexts in the configuration file. The current context is used unless you set --server,
-FANOUT_SERVER or --context.`,
+FANOUT_SERVER or --context. JSON and YAML also have the members that each context has learned.`,
 		Example:           `  fanoutctl config contexts -o json`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
@@ -73,18 +77,19 @@ FANOUT_SERVER or --context.`,
 			if err != nil {
 				return err
 			}
-			return a.print(contextsDoc(conf))
+			return a.print(a.contextsDoc(conf))
 		},
 	}
 }
 
-func contextsDoc(conf *userconf.File) view.Contexts {
+func (a *app) contextsDoc(conf *userconf.File) view.Contexts {
 	doc := view.Contexts{SchemaVersion: view.SchemaVersion, Contexts: []view.Context{}}
 	for _, name := range conf.Names() {
 		c := conf.Contexts[name]
 		doc.Contexts = append(doc.Contexts, view.Context{
 			Name: name, Current: name == conf.Current, Server: c.Server, Cert: c.TLS.Cert, Key: c.TLS.Key,
 			CA: c.TLS.CA, TrustDomain: c.TLS.TrustDomain,
+			Members: strings.Join(userconf.MembersOf(userconf.Path(a.env), name, c).Load().Addresses, ","),
 		})
 	}
 	return doc
@@ -120,6 +125,7 @@ Flags that you don't give leave their setting unchanged. The first context becom
 one. The file is rewritten without its comments. Without --trust-domain, the context uses the trust
 domain of the certificate, or else that of the CA.`,
 		Example: `  fanoutctl config set lab --server 127.0.0.1:7400
+  fanoutctl config set prod --server hq-a.example.com:7400,hq-b.example.com:7400
   fanoutctl config set here --server unix:/run/fanoutd/fanoutd.sock`,
 		Args:              args(1, 1, "the NAME of a context"),
 		ValidArgsFunction: a.completeContexts,
@@ -152,7 +158,7 @@ func (a *app) fill(cmd *cobra.Command, c *userconf.Context) error {
 	if c.Server == "" {
 		return &advice.Problem{What: "a new context requires --server", Usage: true}
 	}
-	server, err := client.ParseAddress(c.Server)
+	server, err := client.ParseAddresses(c.Server)
 	if err != nil {
 		return &advice.Problem{What: err.Error(), Usage: true, Err: err}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -22,9 +23,10 @@ const (
 	dataSocket = "/var/lib/fanoutd/fanoutd.sock"
 )
 
-// target is the address of the agent, and the files to authenticate with.
+// target has the addresses of the agents, and the files to authenticate with.
 type target struct {
-	server   client.Address
+	servers  client.Addresses
+	members  *userconf.MemberCache // nil unless the addresses are those of a context
 	tls      userconf.TLS
 	noDomain error // why the files give no trust domain; it matters only if they are used
 }
@@ -63,10 +65,13 @@ func (a *app) target() (target, error) {
 	if server == "" {
 		server = "unix:" + defaultSocket(runSocket, dataSocket)
 	}
-	if t.server, err = client.ParseAddress(server); err != nil {
+	if t.servers, err = client.ParseAddresses(server); err != nil {
 		return target{}, &advice.Problem{What: err.Error(), Usage: true, Err: err}
 	}
-	if known && (fromContext || !t.server.Loopback()) {
+	if fromContext && !t.isSocket() {
+		t.members = userconf.MembersOf(userconf.Path(a.env), name, ctx)
+	}
+	if known && (fromContext || !t.servers.Loopback()) {
 		t.tls.Cert = cmp.Or(t.tls.Cert, ctx.TLS.Cert)
 		t.tls.Key = cmp.Or(t.tls.Key, ctx.TLS.Key)
 		t.tls.CA = cmp.Or(t.tls.CA, ctx.TLS.CA)
@@ -79,6 +84,8 @@ func (a *app) target() (target, error) {
 	}
 	return t, nil
 }
+
+func (t target) isSocket() bool { return t.servers[0].Socket != "" }
 
 // trustDomainOf reads the trust domain from the user's certificate, or from the authority's if the user has none.
 func trustDomainOf(t userconf.TLS) (string, error) {
@@ -109,24 +116,35 @@ func defaultSocket(sockets ...string) string {
 	return sockets[0]
 }
 
+// clientConfig returns how to reach a target, without the user's identity.
+func (a *app) clientConfig(t target) client.Config {
+	a.peers = newPeers(userconf.KnownIn(userconf.Path(a.env)), t.servers)
+	cfg := client.Config{Servers: t.servers, Proxy: http.ProxyFromEnvironment, Dial: a.dial, Allow: a.peers.allow,
+		Note: func(text string) { fmt.Fprintln(a.stderr, screen.Clean(text)) }}
+	if t.members != nil {
+		cfg.Known, cfg.Learn = t.members.Load(), t.members.Store
+	}
+	return cfg
+}
+
 func (a *app) connect() (*client.Client, error) {
 	t, err := a.target()
 	if err != nil {
 		return nil, err
 	}
-	cfg := client.Config{Server: t.server, Proxy: http.ProxyFromEnvironment, DialSocket: a.dialSocket}
-	if !t.server.Loopback() { // a tunnel of SSH may lead to another agent each time
-		a.peer = &peer{known: userconf.KnownIn(userconf.Path(a.env)), addr: t.server.HostPort}
-		cfg.Allow = a.peer.allow
-	}
-	if t.server.Socket == "" && t.logsIn() {
-		cfg.Login, err = a.savedLogin(t.tls, cfg.Allow)
+	return a.connectTo(t)
+}
+
+func (a *app) connectTo(t target) (_ *client.Client, err error) {
+	cfg := a.clientConfig(t)
+	if !t.isSocket() && t.logsIn() {
+		cfg.Login, err = a.savedLogin(t.tls)
 		if err != nil {
 			return nil, err
 		}
 		return client.New(cfg)
 	}
-	if t.server.Socket == "" && t.tls != (userconf.TLS{}) {
+	if !t.isSocket() && t.tls != (userconf.TLS{}) {
 		for _, x := range []struct{ flag, value string }{
 			{"--tls-cert", t.tls.Cert}, {"--tls-key", t.tls.Key}, {"--tls-ca", t.tls.CA},
 		} {

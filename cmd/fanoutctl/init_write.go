@@ -128,10 +128,15 @@ func (a *app) useContext(want string, c userconf.Context) (name string, err erro
 		conf.Contexts[name], conf.Current = c, name
 		return nil
 	})
-	if err == nil {
-		userconf.KnownIn(userconf.Path(a.env)).Forget(c.Server)
+	if err != nil {
+		return name, err
 	}
-	return name, err
+	path := userconf.Path(a.env)
+	userconf.MembersOf(path, name, c).Forget()
+	for _, addr := range userconf.SplitServers(c.Server) {
+		userconf.KnownIn(path).Forget(addr)
+	}
+	return name, nil
 }
 
 // freeContext returns the name for the context of a new site. It replaces only one with the same certificate, which is from an

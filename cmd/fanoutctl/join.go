@@ -6,15 +6,19 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/join"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 func (a *app) joinCommand() *cobra.Command {
@@ -27,12 +31,14 @@ func (a *app) joinCommand() *cobra.Command {
 with "fanoutctl token create --user USER". It works once. The private key is made here.
 
 For a pipeline, add --out. The command then writes tls.crt, tls.key and ca.crt there, and changes no context.
+It prints the value for FANOUT_SERVER, with all members of the group.
 
 If you can't reach headquarters, replace the addresses by that of any other agent.`,
 		Example: `  fanoutctl join hq-a.example.com:7400 --user carol \
     --token 3f9a01c2de5b7a886f2c4d1e0b9a7c35 --authority sha256:5d0c...`,
 		Args: args(1, 64, "the ADDRESS of an agent"), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, addresses []string) error {
+			addresses = userconf.SplitServers(strings.Join(addresses, ",")) // accept a value of --server, too
 			e := &join.Enrollment{Addresses: addresses, Dial: agent.Dial()}
 			if err := e.ParseFlags(token, sums); err != nil {
 				return wrongUsage(err.Error(), "")
@@ -77,15 +83,48 @@ func (a *app) joinAs(ctx context.Context, e *join.Enrollment, user, out string) 
 	if err := a.print(doc); err != nil {
 		return err
 	}
+	_, domain, _ := identity.ParseID(doc.ID)
+	files := userconf.TLS{Cert: doc.Cert, Key: doc.Key, CA: doc.CA, TrustDomain: domain}
+	members := a.askMembers(ctx, server, files)
 	if out != "" {
-		fmt.Fprintf(a.stderr, "In the pipeline, set FANOUT_SERVER=%s, and name these files in\nFANOUT_TLS_CERT, FANOUT_TLS_KEY and FANOUT_TLS_CA.\n", server)
+		fmt.Fprintf(a.stderr, "In the pipeline, set FANOUT_SERVER=%s, and name these files in\nFANOUT_TLS_CERT, FANOUT_TLS_KEY and FANOUT_TLS_CA.\n",
+			screen.Clean(serverList(server, slices.Concat(e.Addresses, members.Addresses))))
 		return nil
 	}
-	_, domain, _ := identity.ParseID(doc.ID)
-	name, err := a.useContext(cmp.Or(strings.TrimLeft(user, "._-"), "user"), userconf.Context{Server: server,
-		TLS: userconf.TLS{Cert: doc.Cert, Key: doc.Key, CA: doc.CA, TrustDomain: domain}})
-	if err == nil {
-		fmt.Fprintf(a.stderr, "The current context is now %s, at %s. Try: fanoutctl tree\n", name, server)
+
+	// The members' own addresses are only learned, so that the context forgets those that are removed. Any other address
+	// of the command is a way to them that only the user knows, such as a forwarded port.
+	ownWays := slices.DeleteFunc(slices.Clone(e.Addresses), func(addr string) bool { return slices.Contains(members.Addresses, addr) })
+	joined := userconf.Context{Server: serverList(server, ownWays), TLS: files}
+	name, err := a.useContext(cmp.Or(strings.TrimLeft(user, "._-"), "user"), joined)
+	if err != nil {
+		return err
 	}
-	return err
+	userconf.MembersOf(userconf.Path(a.env), name, joined).Store(members)
+	fmt.Fprintf(a.stderr, "The current context is now %s, at %s. Try: fanoutctl tree\n", name, server)
+	return nil
+}
+
+// askMembers returns the members of an agent's group, or none if it does not name them now.
+func (a *app) askMembers(ctx context.Context, server string, files userconf.TLS) userconf.Members {
+	c, err := a.connectTo(target{servers: client.Addresses{{HostPort: server}}, tls: files})
+	if err != nil {
+		return userconf.Members{}
+	}
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(ctx, client.ConnectTimeout)
+	defer cancel()
+	v, _ := c.Version(ctx, &adminv1.VersionRequest{Members: true})
+	return userconf.Members{Group: v.GetGroup(), Addresses: v.GetMemberAddresses()}
+}
+
+// serverList returns a value for --server that has each address once.
+func serverList(first string, others []string) string {
+	list := []string{first}
+	for _, addr := range others {
+		if !slices.Contains(list, addr) {
+			list = append(list, addr)
+		}
+	}
+	return strings.Join(list, ",")
 }

@@ -25,7 +25,6 @@ import (
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -104,7 +103,7 @@ func (t target) logsIn() bool {
 }
 
 // savedLogin returns the login for a trust domain.
-func (a *app) savedLogin(t userconf.TLS, allow func(identity.ID) error) (*client.Login, error) {
+func (a *app) savedLogin(t userconf.TLS) (*client.Login, error) {
 	path := userconf.LoginPath(a.env, t.TrustDomain)
 	held, err := userconf.LoadLogin(path)
 	if err != nil {
@@ -113,7 +112,8 @@ func (a *app) savedLogin(t userconf.TLS, allow func(identity.ID) error) (*client
 	if held == nil {
 		return nil, &advice.Problem{What: "you are not logged in to " + t.TrustDomain, Hint: "Run: fanoutctl login. Or use a certificate: --tls-cert and --tls-key.", Usage: true}
 	}
-	return client.NewLogin(t.CA, t.TrustDomain, allow, func(ctx context.Context) (string, error) { return validToken(ctx, path) })
+	token := func(ctx context.Context) (string, error) { return validToken(ctx, path) }
+	return &client.Login{CAFile: t.CA, TrustDomain: t.TrustDomain, Token: token}, nil
 }
 
 // validToken returns the token in a file, and renews it before it ends.
@@ -168,10 +168,10 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 	if t.noDomain != nil {
 		return t.noDomain
 	}
-	if t.server.Socket != "" || !t.logsIn() {
+	if t.isSocket() || !t.logsIn() {
 		what := "login needs an agent's address and its certificate authority"
 		if t.tls.Cert != "" {
-			what = "you use a certificate for " + t.server.String() + ", so no login is needed"
+			what = "you use a certificate for " + t.servers.String() + ", so no login is needed"
 		}
 		return &advice.Problem{What: what, Usage: true,
 			Hint: "Set --server HOST:PORT and --tls-ca without a certificate, or use a context that has them (fanoutctl config set)."}
@@ -187,7 +187,7 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 		f.conf.ClientSecret = textfile.Value(secret)
 	}
 	if f.conf.Issuer == "" || f.conf.ClientID == "" {
-		if err := findIssuer(ctx, t, &f.conf); err != nil {
+		if err := a.findIssuer(ctx, t, &f.conf); err != nil {
 			return err
 		}
 	}
@@ -225,12 +225,11 @@ func (a *app) login(ctx context.Context, f loginFlags) error {
 }
 
 // findIssuer asks the agent where to log in.
-func findIssuer(ctx context.Context, t target, conf *login.Config) error {
-	nobody, err := client.NewLogin(t.tls.CA, t.tls.TrustDomain, nil, func(context.Context) (string, error) { return "", nil })
-	if err != nil {
-		return err
-	}
-	c, err := client.New(client.Config{Server: t.server, Login: nobody})
+func (a *app) findIssuer(ctx context.Context, t target, conf *login.Config) error {
+	cfg := a.clientConfig(t)
+	nobody := func(context.Context) (string, error) { return "", nil }
+	cfg.Login = &client.Login{CAFile: t.tls.CA, TrustDomain: t.tls.TrustDomain, Token: nobody}
+	c, err := client.New(cfg)
 	if err != nil {
 		return err
 	}

@@ -22,14 +22,32 @@ type peer struct {
 	id    atomic.Pointer[identity.ID] // who answered last
 }
 
+// peers are the agents at the configured addresses.
+type peers map[client.Address]*peer
+
+func newPeers(known userconf.Known, servers client.Addresses) peers {
+	all := peers{}
+	for _, addr := range servers {
+		if !addr.Loopback() { // a tunnel of SSH may lead to another agent each time
+			all[addr] = &peer{known: known, addr: addr.HostPort}
+		}
+	}
+	return all
+}
+
 // allow returns an error if another agent answers than before. Nothing has been sent to it then.
-func (p *peer) allow(id identity.ID) error {
+func (all peers) allow(addr client.Address, id identity.ID) error {
+	p := all[addr]
+	if p == nil {
+		return nil
+	}
 	p.id.Store(&id)
 	return p.known.Check(p.addr, id.Group, id.Site)
 }
 
-// learn finds out whether the address is that of one site, if it is not known yet.
-func (p *peer) learn(ctx context.Context, c *client.Client) {
+// learn finds out whether the address in use is that of one site, if it is not known yet.
+func (all peers) learn(ctx context.Context, c *client.Client) {
+	p := all[c.Server()]
 	if p == nil || p.id.Load() == nil || p.known.Complete(p.addr) {
 		return
 	}

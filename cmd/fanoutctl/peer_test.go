@@ -59,8 +59,8 @@ func TestPeer(t *testing.T) {
 		done := make(chan error, 1)
 		go func() { done <- server.Serve(l) }()
 		defer func() { server.Stop(); <-done }()
-		p := &peer{known: known, addr: addr}
-		c, err := client.New(client.Config{Server: client.Address{HostPort: addr}, Identity: alice, Allow: p.allow})
+		p := peers{{HostPort: addr}: {known: known, addr: addr}}
+		c, err := client.New(client.Config{Servers: client.Addresses{{HostPort: addr}}, Identity: alice, Allow: p.allow})
 		if err != nil {
 			t.Fatal(err)
 		}

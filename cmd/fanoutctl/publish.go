@@ -236,6 +236,9 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 		return client.Each(a.traced(ctx), 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
 			came = wait && r.GetRevision() > 0
 			p.last = r
+			if r.GetRevision() > 0 {
+				req.Resumed = true // for each further attempt, also those that the client makes by itself
+			}
 			update(r)
 			if came && req.GetGoal() != nil && r.GetSitesWanted() == 0 && !r.GetDone() {
 				note("an agent of headquarters is too old to wait for fewer sites, so it waits for all; upgrade it")

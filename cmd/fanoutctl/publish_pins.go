@@ -116,7 +116,11 @@ func (a *app) pinFile(ctx context.Context, f *pinFlags) error {
 	err = a.talk(ctx, func(ctx context.Context, c *client.Client) error {
 		for part := range slices.Chunk(ids, idsPerCall) {
 			req := &adminv1.PublishRequest{ImageIds: part, PinFor: f.duration()}
+			reported := seen{} // a member that takes over reports all images again
 			err := client.Each(ctx, 0, c.Publish, req, func(r *adminv1.PublishResponse) error {
+				if !reported.first(r.GetImageId() + " " + r.GetRef()) {
+					return nil
+				}
 				if counts[r.GetOutcome()]++; r.GetDone() || r.GetOutcome() == "unchanged" && a.flags.output == "table" {
 					return nil
 				}

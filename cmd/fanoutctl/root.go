@@ -31,9 +31,9 @@ type app struct {
 	err    screen.Caps // of stderr
 	asks   bool        // the user can be asked: stdin and stderr are terminals
 	flags  globalFlags
-	peer   *peer // nil: on this machine
+	peers  peers
 
-	dialSocket client.DialFunc // nil, except in tests in virtual time
+	dial client.DialFunc // nil, except in tests in virtual time
 
 	started bool           // the command line was valid
 	command *cobra.Command // the running command
@@ -93,12 +93,7 @@ func (a *app) otherCommands() []*cobra.Command {
 	}
 }
 
-func (a *app) root() *cobra.Command {
-	root := &cobra.Command{
-		Use:     "fanoutctl",
-		Short:   "Manage a fanout fabric",
-		Version: clientVersion(),
-		Long: `fanoutctl manages a fanout fabric through one of its agents (fanoutd). An agent
+const rootLong = `fanoutctl manages a fanout fabric through one of its agents (fanoutd). An agent
 answers for its own group and the groups below it. To see the whole fabric,
 connect to an agent at headquarters.
 
@@ -107,6 +102,9 @@ The address of the agent is the first of these that is set:
   2. the environment variable FANOUT_SERVER
   3. the current context in ~/.config/fanout/config.yaml ("fanoutctl config")
   4. the socket /run/fanoutd/fanoutd.sock
+To survive the loss of a machine, list the members of its group, separated by
+commas. The first one that can answer is used. A context learns them by itself.
+
 An agent on another machine requires TLS. Name its files with --tls-cert,
 --tls-key and --tls-ca, or with FANOUT_TLS_CERT, FANOUT_TLS_KEY and
 FANOUT_TLS_CA, or use a context that has them. The trust domain is read from
@@ -114,7 +112,14 @@ these files, unless you set --trust-domain or FANOUT_TRUST_DOMAIN. With --tls-ca
 alone, you log in instead of showing a certificate: see "fanoutctl login".
 
 Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only,
-4 sites differ, 5 timeout, 130 interrupted.`,
+4 sites differ, 5 timeout, 130 interrupted.`
+
+func (a *app) root() *cobra.Command {
+	root := &cobra.Command{
+		Use:     "fanoutctl",
+		Short:   "Manage a fanout fabric",
+		Version: clientVersion(),
+		Long:    rootLong,
 		Example: `  fanoutctl status
   fanoutctl publish team/app:1.4 --wait
   fanoutctl where team/app:1.4 -o json`,
@@ -144,7 +149,7 @@ Exit codes: 0 success, 1 failure, 2 usage error, 3 success at some sites only,
 	root.SetErr(a.stderr)
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	f := root.PersistentFlags()
-	f.StringVar(&a.flags.server, "server", "", "address of the agent: HOST:PORT or unix:PATH ($FANOUT_SERVER)")
+	f.StringVar(&a.flags.server, "server", "", "address of the agent: HOST:PORT[,HOST:PORT...] or unix:PATH ($FANOUT_SERVER)")
 	f.StringVar(&a.flags.context, "context", "", "context to use instead of the current one")
 	f.StringVarP(&a.flags.output, "output", "o", "table", "output format: table, json or yaml")
 	durationFlag(f, &a.flags.timeout, "timeout", "time limit for the command, such as 30s; 0 means no limit")
@@ -300,7 +305,7 @@ func (a *app) talk(ctx context.Context, f func(context.Context, *client.Client) 
 	if err := f(ctx, c); err != nil {
 		return explain(ctx, c, err)
 	}
-	a.peer.learn(ctx, c)
+	a.peers.learn(ctx, c)
 	return nil
 }
 

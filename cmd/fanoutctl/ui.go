@@ -40,7 +40,7 @@ region, that is the default.`,
 				if err != nil {
 					return err
 				}
-				a.peer.learn(ctx, c)
+				a.peers.learn(ctx, c)
 				page, err := ui.New(user)
 				if err != nil {
 					return err

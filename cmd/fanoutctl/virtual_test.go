@@ -29,7 +29,7 @@ func runInVirtualTime(t *testing.T, agent adminv1.AdminServiceServer, args ...st
 
 		out, errs := newLocked(), newLocked()
 		a := newApp(strings.NewReader(""), out, errs, func(key string) string { return vars[key] })
-		a.dialSocket = func(ctx context.Context, _, _ string) (net.Conn, error) {
+		a.dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return user.Dial(ctx, "tcp", server.Addr(7400))
 		}
 		code := a.run(t.Context(), append([]string{"--server", "unix:/agent"}, args...))

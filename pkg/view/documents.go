@@ -393,6 +393,8 @@ type Context struct {
 	Key         string `json:"key"`
 	CA          string `json:"ca"`
 	TrustDomain string `json:"trustDomain"`
+	// Members are the addresses that the context has learned, separated by commas.
+	Members string `json:"members,omitempty"`
 }
 
 // TreeOf converts a response.

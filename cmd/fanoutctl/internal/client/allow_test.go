@@ -48,8 +48,8 @@ func TestClient_OtherGroup(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(l) }()
 	t.Cleanup(func() { server.Stop(); <-done })
-	c, err := client.New(client.Config{Server: client.Address{HostPort: addr}, Identity: source(identity.ID{User: "alice"}),
-		Allow: func(id identity.ID) error { return known.Check(addr, id.Group, id.Site) }})
+	c, err := client.New(client.Config{Servers: client.Addresses{{HostPort: addr}}, Identity: source(identity.ID{User: "alice"}),
+		Allow: func(_ client.Address, id identity.ID) error { return known.Check(addr, id.Group, id.Site) }})
 	if err != nil {
 		t.Fatal(err)
 	}

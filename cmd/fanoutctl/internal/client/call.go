@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 )
 
 // Silence is how long a connected agent may take to respond.
@@ -29,7 +31,7 @@ func Call[Req, Resp any](ctx context.Context,
 func (c *Client) Invoke(ctx context.Context, method string, req, resp any) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, Silence, ErrSilence)
 	defer cancel()
-	return silent(ctx, c.conn.Invoke(ctx, method, req, resp))
+	return silent(ctx, router{c}.Invoke(ctx, method, req, resp))
 }
 
 // Each calls a method that answers with a stream, and calls f for each message. It returns ErrSilence if a
@@ -70,7 +72,8 @@ func Each[Req, Resp any](ctx context.Context, limit time.Duration,
 
 // silent replaces the error of a call that was canceled because the agent did not respond.
 func silent(ctx context.Context, err error) error {
-	if err != nil && errors.Is(context.Cause(ctx), ErrSilence) {
+	explained := errors.As(err, new(*advice.Problem))
+	if err != nil && !explained && errors.Is(context.Cause(ctx), ErrSilence) {
 		return ErrSilence
 	}
 	return err

@@ -1,32 +1,24 @@
-// Package client connects fanoutctl to an agent, and explains errors to the user.
-//
-// Without TLS, nothing is sent to other machines. The client rejects addresses that are not loopback
-// addresses, and checks the address again after it has connected.
 package client
 
 import (
 	"context"
-	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"net/url"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/connectivity"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
-	"github.com/fanout-io/fanout/internal/auth/login"
-	"github.com/fanout-io/fanout/internal/transport/callerr"
-	"github.com/fanout-io/fanout/internal/transport/proxydial"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/identity"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
@@ -73,6 +65,42 @@ func ParseAddress(s string) (Address, error) {
 	return Address{HostPort: s}, nil
 }
 
+// Addresses are those of a group's members, the preferred one first.
+type Addresses []Address
+
+// ParseAddresses parses unix:PATH, or a comma-separated list of HOST:PORT.
+func ParseAddresses(list string) (all Addresses, err error) {
+	for _, s := range userconf.SplitServers(list) {
+		if s == "" {
+			return nil, fmt.Errorf("server %q has an empty address; use HOST:PORT,HOST:PORT", list)
+		}
+		a, err := ParseAddress(s)
+		if err != nil {
+			return nil, err
+		}
+		if a.Socket != "" && len(all) > 0 {
+			return nil, fmt.Errorf("server %q has a socket in a list; use unix:PATH alone, or HOST:PORT,HOST:PORT", list)
+		}
+		if !slices.Contains(all, a) {
+			all = append(all, a)
+		}
+	}
+	return all, nil
+}
+
+func (all Addresses) String() string {
+	texts := make([]string, len(all))
+	for i, a := range all {
+		texts[i] = a.String()
+	}
+	return strings.Join(texts, ",")
+}
+
+// Loopback reports whether all agents are on this machine.
+func (all Addresses) Loopback() bool {
+	return !slices.ContainsFunc(all, func(a Address) bool { return !a.Loopback() })
+}
+
 func (a Address) String() string {
 	if a.Socket != "" {
 		return "unix:" + a.Socket
@@ -89,18 +117,24 @@ func (a Address) Loopback() bool {
 	return ok && err == nil
 }
 
-// Config has the agent's address and the user's identity.
+// Config has the agents' addresses and the user's identity.
 type Config struct {
-	Server         Address
+	Servers        Addresses        // at least one
 	Identity       *identity.Source // nil: no certificate
 	Login          *Login           // used instead of a certificate; without either, there is no TLS
 	ConnectTimeout time.Duration    // 0 means the default
-	// Allow returns an error if the agent that answers is not the expected one; nil: every agent is.
-	Allow func(identity.ID) error
+	// Known are the members that earlier commands have learned. They are asked after Servers.
+	Known userconf.Members
+	// Learn is called with the members each time that an agent names them; nil: the client learns none.
+	Learn func(userconf.Members)
+	// Note tells the user that another member gets the calls; nil: nobody is told.
+	Note func(string)
+	// Allow returns an error if the agent at one of Servers is not the expected one; nil: every agent is.
+	Allow func(Address, identity.ID) error
 	// Proxy returns the HTTP proxy for a connection with TLS that fails without it; nil: there is none.
 	Proxy func(*http.Request) (*url.URL, error)
-	// DialSocket connects to a Unix socket; nil: to a real one.
-	DialSocket DialFunc
+	// Dial makes the connections; nil: real ones.
+	Dial DialFunc
 }
 
 // DialFunc is the type of net.Dialer.DialContext.
@@ -108,7 +142,7 @@ type DialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
 
 // Login identifies the user by a token.
 type Login struct {
-	TLS *tls.Config // see identity.LoginClientTLS
+	CAFile, TrustDomain string // of the agents that may get the token
 	// Token returns a valid token, or "" to find out where to log in.
 	Token func(context.Context) (string, error)
 }
@@ -128,32 +162,22 @@ func (l *Login) RequireTransportSecurity() bool { return true }
 // plain reports whether the connection has no TLS.
 func (c *Config) plain() bool { return c.Identity == nil && c.Login == nil }
 
-// allowing accepts the certificates of agents that a function allows; nil: of all.
-func allowing(allow func(identity.ID) error) func(identity.ID) error {
-	return func(id identity.ID) error {
-		if !id.IsSite() {
-			return fmt.Errorf("%s is not an agent", id)
-		}
-		if allow != nil {
-			return allow(id)
-		}
-		return nil
-	}
-}
-
-// NewLogin returns a login for the agents of a trust domain that allow accepts; nil: all. A token goes only to
-// these.
-func NewLogin(caFile, trustDomain string, allow func(identity.ID) error, token func(context.Context) (string, error)) (*Login, error) {
-	conf, err := identity.LoginClientTLS(caFile, trustDomain, login.Protocol, allowing(allow))
-	return &Login{conf, token}, err
-}
-
-// Client is a client of one agent. It connects with the first call.
+// Client is a client of a group. It connects with the first call, and is safe for concurrent use.
 type Client struct {
 	adminv1.AdminServiceClient
-	cfg  Config
-	conn *grpc.ClientConn
-	tcp  *proxydial.Dialer
+	cfg   Config
+	first *member // at the first configured address
+
+	open       context.Context // ends with Close
+	stop       context.CancelFunc
+	monitoring sync.WaitGroup
+
+	choosing wait.Lock              // held to change current
+	current  atomic.Pointer[choice] // nil until a member is chosen
+
+	mu      sync.Mutex
+	members map[Address]*member // also those that are forgotten, since calls may still use them
+	learned Addresses
 }
 
 // New returns a client. It rejects addresses that require TLS if there is no identity. It doesn't connect
@@ -162,114 +186,75 @@ func New(cfg Config) (*Client, error) {
 	if cfg.ConnectTimeout == 0 {
 		cfg.ConnectTimeout = ConnectTimeout
 	}
-	if cfg.DialSocket == nil {
-		cfg.DialSocket = new(net.Dialer).DialContext
-	}
-	if cfg.plain() && !cfg.Server.Loopback() {
-		return nil, &advice.Problem{
-			What:  fmt.Sprintf("%s is not on this machine, and fanoutctl connects to other machines only with TLS", cfg.Server),
-			Hint:  "Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).",
-			Usage: true,
-		}
+	if cfg.Dial == nil {
+		// Keep-alive packets detect a dead machine within a minute. Servers may reject frequent gRPC pings.
+		keepAlive := net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 4}
+		cfg.Dial = (&net.Dialer{KeepAliveConfig: keepAlive}).DialContext
 	}
 	if cfg.plain() {
 		cfg.Proxy = nil
 	}
-	// Keep-alive packets detect a dead machine within a minute. Servers may reject frequent gRPC pings.
-	d := net.Dialer{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 4}}
-	c := &Client{cfg: cfg, tcp: proxydial.New(cfg.Proxy, d.DialContext)}
-	creds := insecure.NewCredentials()
-	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(c.unary), grpc.WithChainStreamInterceptor(c.stream)}
-	switch {
-	case cfg.Server.Socket != "":
-	case cfg.Identity != nil:
-		creds = credentials.NewTLS(cfg.Identity.ClientTLS(allowing(cfg.Allow)))
-	case cfg.Login != nil:
-		creds = credentials.NewTLS(cfg.Login.TLS)
-		options = append(options, grpc.WithPerRPCCredentials(cfg.Login))
+	c := &Client{cfg: cfg, members: map[Address]*member{}}
+	c.AdminServiceClient = adminv1.NewAdminServiceClient(router{c})
+	c.open, c.stop = context.WithCancel(context.Background())
+	for _, addr := range cfg.Servers {
+		if err := c.add(addr); err != nil {
+			_ = c.Close()
+			return nil, err
+		}
 	}
-	conn, err := grpc.NewClient("passthrough:///"+targetName(cfg.Server), append(append(options,
-		callerr.Options(c.dial, creds)...),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 500 * time.Millisecond,
-			Multiplier: 1.6, Jitter: 0.2, MaxDelay: 5 * time.Second}, MinConnectTimeout: cfg.ConnectTimeout}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage)),
-		grpc.WithDisableServiceConfig(),
-		grpc.WithUserAgent("fanoutctl"),
-	)...)
-	if err != nil {
-		return nil, fmt.Errorf("connecting to %s: %w", cfg.Server, err)
-	}
-	c.conn, c.AdminServiceClient = conn, adminv1.NewAdminServiceClient(conn)
+	c.first = c.members[cfg.Servers[0]]
+	c.setLearned(cfg.Known.Addresses)
 	return c, nil
 }
 
-// Seed returns the client of the service that moves content to and from disks.
-func (c *Client) Seed() seedv1.SeedServiceClient { return seedv1.NewSeedServiceClient(c.conn) }
-
-// Close closes the connection.
-func (c *Client) Close() error { return c.conn.Close() }
-
-func targetName(a Address) string {
-	if a.Socket != "" {
-		return "localhost"
+// add adds the member at an address, unless it is there. After New, the caller holds c.mu.
+func (c *Client) add(addr Address) error {
+	if c.members[addr] != nil {
+		return nil
 	}
-	return a.HostPort
-}
-
-func (c *Client) dial(ctx context.Context, _ string) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.ConnectTimeout)
-	defer cancel()
-	return c.dialOnce(ctx)
-}
-
-func (c *Client) dialOnce(ctx context.Context) (net.Conn, error) {
-	if path := c.cfg.Server.Socket; path != "" {
-		return c.cfg.DialSocket(ctx, "unix", path)
-	}
-	conn, err := c.tcp.Connect(ctx, c.cfg.Server.HostPort)
-	if err != nil || !c.cfg.plain() {
-		return conn, err
-	}
-	if tcp, ok := conn.RemoteAddr().(*net.TCPAddr); !ok || !tcp.IP.IsLoopback() {
-		conn.Close()
-		return nil, fmt.Errorf("%s resolves to %s, which is not on this machine: %w", c.cfg.Server, conn.RemoteAddr(), errNotLoopback)
-	}
-	return conn, nil
-}
-
-// rerouted reports whether a call failed because a firewall cut the direct connection at once. The call was not sent
-// then, so it can be repeated. rerouted first waits for the next connection, which uses the proxy.
-func (c *Client) rerouted(ctx context.Context, err error) bool {
-	if status.Code(err) != codes.Unavailable || !c.tcp.LastRoute(c.cfg.Server.HostPort).Cut() {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, c.cfg.ConnectTimeout)
-	defer cancel()
-	for state := c.conn.GetState(); state != connectivity.Ready && c.conn.WaitForStateChange(ctx, state); {
-		state = c.conn.GetState()
-	}
-	return true
-}
-
-func (c *Client) unary(
-	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
-) error {
-	err := invoke(ctx, method, req, reply, cc, opts...)
-	if c.rerouted(ctx, err) {
-		return invoke(ctx, method, req, reply, cc, opts...)
+	m, err := newMember(&c.cfg, addr, c.allow)
+	if err == nil {
+		c.members[addr] = m
 	}
 	return err
 }
 
-func (c *Client) stream(
-	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
-) (grpc.ClientStream, error) {
-	s, err := open(ctx, desc, cc, method, opts...)
-	if c.rerouted(ctx, err) {
-		return open(ctx, desc, cc, method, opts...)
+// allow decides about the certificate that answers at a member's address. At a learned address, any member of the
+// group may answer, since the group may replace its machines.
+func (c *Client) allow(m *member, id identity.ID) error {
+	if !id.IsSite() {
+		return fmt.Errorf("%s is not an agent", id)
 	}
-	return s, err
+	if c.cfg.Allow != nil && slices.Contains(c.cfg.Servers, m.addr) {
+		if err := c.cfg.Allow(m.addr, id); err != nil {
+			return err
+		}
+	}
+	return c.checkGroup(m, id.Group)
 }
 
-// Server returns the agent's address.
-func (c *Client) Server() Address { return c.cfg.Server }
+// Seed returns the client of the service that moves content to and from disks.
+func (c *Client) Seed() seedv1.SeedServiceClient { return seedv1.NewSeedServiceClient(router{c}) }
+
+// Close closes the connections.
+func (c *Client) Close() (err error) {
+	c.stop()
+	c.monitoring.Wait()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, m := range c.members {
+		err = errors.Join(err, m.conn.Close())
+	}
+	return err
+}
+
+// Server returns the address of the agent that gets the calls.
+func (c *Client) Server() Address { return c.serving().addr }
+
+func (c *Client) serving() *member {
+	if current := c.current.Load(); current != nil {
+		return current.member
+	}
+	return c.first
+}

@@ -46,7 +46,11 @@ func (c *Client) Explain(err error) error {
 	if !ok {
 		return err
 	}
-	server := c.cfg.Server.String()
+	m := c.serving()
+	if failed, ok := errors.AsType[*memberError](err); ok {
+		m, err = failed.member, failed.error
+	}
+	server := m.addr.String()
 	message := screen.Clean(st.Message())
 	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
 	for _, d := range st.Details() {
@@ -56,7 +60,7 @@ func (c *Client) Explain(err error) error {
 	}
 	switch st.Code() {
 	case codes.Unavailable:
-		return c.unreachable(server, err)
+		return m.unreachable(server, err)
 	case codes.Canceled:
 		return &advice.Problem{What: "the agent at " + server + " canceled the request: " + message, Err: errors.Join(context.Canceled, err)}
 	case codes.DeadlineExceeded:
@@ -79,28 +83,31 @@ func (c *Client) Explain(err error) error {
 }
 
 // unreachable describes a call that got no answer, or that the agent can't answer now.
-func (c *Client) unreachable(server string, err error) error {
+func (m *member) unreachable(server string, err error) error {
 	problem := func(what, hint string) error { return &advice.Problem{What: what, Hint: hint, Err: err} }
 	said := screen.Clean(wording.Of(err))
 	var call *callerr.Error
 	if !errors.As(err, &call) || call.Answered() || errors.Is(call.Cause(), callerr.ErrLost) {
 		return problem("the agent at "+server+" can't answer now: "+said, "It may be starting or stopping, or its group may have no root. Try again, or run: fanoutctl tree")
 	}
-	cause, tcp, plain := call.Cause(), c.cfg.Server.Socket == "", c.cfg.plain() && c.cfg.Server.Socket == ""
+	cause, tcp, plain := call.Cause(), m.addr.Socket == "", m.cfg.plain() && m.addr.Socket == ""
 	var (
 		handshake *callerr.HandshakeError
 		dns       *net.DNSError
 		other     *userconf.OtherAgentError
+		stranger  *otherGroupError
 	)
 	switch {
+	case errors.As(cause, &stranger):
+		return problem(stranger.Error(), "All addresses must be those of one group's members.")
 	case errors.As(cause, &other):
 		return problem(other.Error(), other.Fix())
 	case errors.Is(cause, proxydial.ErrProxy):
 		return problem("can't reach the agent at "+server+": "+said, "Check the address, and HTTPS_PROXY and NO_PROXY. The proxy must allow CONNECT to that port.")
-	case plain && (errors.Is(cause, callerr.ErrClosed) || errors.Is(cause, callerr.ErrProtocol)) && c.wantsTLS():
+	case plain && (errors.Is(cause, callerr.ErrClosed) || errors.Is(cause, callerr.ErrProtocol)) && m.wantsTLS():
 		return problem("the agent at "+server+" requires TLS", "Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).")
 	case errors.Is(cause, callerr.ErrSilent):
-		return problem(fmt.Sprintf("%s accepts connections, but did not respond like an agent within %s", server, c.cfg.ConnectTimeout), "Check that this is the fabric.listen address of fanoutd. If it is, fanoutd may be stuck.")
+		return problem(fmt.Sprintf("%s accepts connections, but did not respond like an agent within %s", server, m.cfg.ConnectTimeout), "Check that this is the fabric.listen address of fanoutd. If it is, fanoutd may be stuck.")
 	case errors.Is(cause, callerr.ErrClosed) && tcp:
 		return problem(server+" accepts connections but closes them without a response", "The agent, or the agent behind a proxy at that address, may be down or starting. Or another program uses that address.")
 	case errors.Is(cause, callerr.ErrProtocol):
@@ -126,7 +133,7 @@ func (c *Client) unreachable(server string, err error) error {
 	case errors.As(cause, &dns):
 		return problem("can't reach the agent at "+server+": "+said, "Check the host name in --server, or use an IP address.")
 	case isTimeout(cause):
-		return problem(fmt.Sprintf("can't reach the agent at %s: no response within %s", server, c.cfg.ConnectTimeout), "Check the address, and that no firewall blocks the connection.")
+		return problem(fmt.Sprintf("can't reach the agent at %s: no response within %s", server, m.cfg.ConnectTimeout), "Check the address, and that no firewall blocks the connection.")
 	case errors.Is(cause, errNotLoopback):
 		return &advice.Problem{What: cause.Error(), Hint: "fanoutctl connects to other machines only with TLS: set --tls-cert, --tls-key and --tls-ca.", Usage: true, Err: err}
 	}
@@ -136,10 +143,10 @@ func (c *Client) unreachable(server string, err error) error {
 // wantsTLS reports whether the server responds to a TLS handshake with TLS. There is no other way to find
 // out: an agent that requires TLS closes other connections, but so does a proxy without its agent. Nothing
 // else is sent on this connection.
-func (c *Client) wantsTLS() bool {
+func (m *member) wantsTLS() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), tlsTimeout)
 	defer cancel()
-	raw, err := c.dialOnce(ctx)
+	raw, err := m.dialOnce(ctx)
 	if err != nil {
 		return false
 	}

@@ -75,7 +75,7 @@ func TestClient_Proxy(t *testing.T) {
 	closed.Close()
 
 	call := func(direct net.Listener, account *url.Userinfo, user *identity.Source) (raw, explained error) {
-		c, err := client.New(client.Config{Server: client.Address{HostPort: direct.Addr().String()}, Identity: user,
+		c, err := client.New(client.Config{Servers: client.Addresses{{HostPort: direct.Addr().String()}}, Identity: user,
 			Proxy: http.ProxyURL(&url.URL{Scheme: "http", User: account, Host: proxy.Listener.Addr().String()})})
 		must(t, err)
 		defer c.Close()

@@ -1,5 +1,5 @@
-// Package userconf reads and writes the configuration file of fanoutctl: named contexts with the address of
-// an agent and the certificate to use.
+// Package userconf reads and writes the configuration file of fanoutctl: named contexts with the addresses of
+// agents and the certificate to use.
 //
 // It is not the configuration of agents. Files are replaced atomically, but there is no locking between
 // processes.
@@ -32,9 +32,9 @@ type File struct {
 	Contexts map[string]Context `yaml:"contexts,omitempty"`
 }
 
-// Context is one agent. Load makes its paths absolute.
+// Context says how to reach one group. Load makes its paths absolute.
 type Context struct {
-	Server string `yaml:"server"`
+	Server string `yaml:"server"` // see SplitServers
 	TLS    TLS    `yaml:"tls,omitempty"`
 }
 
@@ -75,6 +75,9 @@ func Load(path string) (*File, error) {
 	c, err := Parse(b)
 	if err != nil {
 		return nil, fmt.Errorf("reading configuration %s: %w", path, err)
+	}
+	if err := c.loadServers(path); err != nil {
+		return nil, err
 	}
 	dir := filepath.Dir(path)
 	for name, ctx := range c.Contexts {
@@ -165,7 +168,11 @@ func (f *File) Save(path string) error {
 	if path == "" {
 		return errors.New("writing configuration: neither XDG_CONFIG_HOME nor HOME is set")
 	}
-	b, err := f.Marshal()
+	rest, err := f.saveServers(path)
+	if err != nil {
+		return fmt.Errorf("writing configuration: %w", err)
+	}
+	b, err := rest.Marshal()
 	if err != nil {
 		return fmt.Errorf("writing configuration: %w", err)
 	}

@@ -1,0 +1,146 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/auth/login"
+	"github.com/fanout-io/fanout/internal/transport/callerr"
+	"github.com/fanout-io/fanout/internal/transport/proxydial"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+// member is the connection to one address. It connects with the first call.
+type member struct {
+	addr Address
+	cfg  *Config
+	conn *grpc.ClientConn
+	tcp  *proxydial.Dialer
+}
+
+// newMember rejects an address that requires TLS if there is no identity. allow decides about the agent that answers,
+// before anything is sent to it.
+func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error) (*member, error) {
+	if cfg.plain() && !addr.Loopback() {
+		return nil, &advice.Problem{
+			What:  fmt.Sprintf("%s is not on this machine, and fanoutctl connects to other machines only with TLS", addr),
+			Hint:  "Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).",
+			Usage: true,
+		}
+	}
+	m := &member{addr: addr, cfg: cfg, tcp: proxydial.New(cfg.Proxy, cfg.Dial)}
+	accept := func(id identity.ID) error { return allow(m, id) }
+	creds := insecure.NewCredentials()
+	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(m.unary), grpc.WithChainStreamInterceptor(m.stream)}
+	switch {
+	case addr.Socket != "":
+	case cfg.Identity != nil:
+		creds = credentials.NewTLS(cfg.Identity.ClientTLS(accept))
+	case cfg.Login != nil:
+		conf, err := identity.LoginClientTLS(cfg.Login.CAFile, cfg.Login.TrustDomain, login.Protocol, accept)
+		if err != nil {
+			return nil, err
+		}
+		creds = credentials.NewTLS(conf)
+		options = append(options, grpc.WithPerRPCCredentials(cfg.Login))
+	}
+	conn, err := grpc.NewClient("passthrough:///"+targetName(addr), append(append(options,
+		callerr.Options(m.dial, creds)...),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 500 * time.Millisecond,
+			Multiplier: 1.6, Jitter: 0.2, MaxDelay: 5 * time.Second}, MinConnectTimeout: cfg.ConnectTimeout}),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage)),
+		grpc.WithDisableServiceConfig(),
+		grpc.WithUserAgent("fanoutctl"),
+	)...)
+	if err != nil {
+		return nil, fmt.Errorf("connecting to %s: %w", addr, err)
+	}
+	m.conn = conn
+	return m, nil
+}
+
+// memberError is the error of a call, with the member to which it went.
+type memberError struct {
+	error
+	member *member
+}
+
+func (e *memberError) Unwrap() error { return e.error }
+
+// GRPCStatus returns the status of the call, for package status.
+func (e *memberError) GRPCStatus() *status.Status { return status.Convert(e.error) }
+
+func (m *member) failed(err error) error { return &memberError{err, m} }
+
+func targetName(a Address) string {
+	if a.Socket != "" {
+		return "localhost"
+	}
+	return a.HostPort
+}
+
+func (m *member) dial(ctx context.Context, _ string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, m.cfg.ConnectTimeout)
+	defer cancel()
+	return m.dialOnce(ctx)
+}
+
+func (m *member) dialOnce(ctx context.Context) (net.Conn, error) {
+	if path := m.addr.Socket; path != "" {
+		return m.cfg.Dial(ctx, "unix", path)
+	}
+	conn, err := m.tcp.Connect(ctx, m.addr.HostPort)
+	if err != nil || !m.cfg.plain() {
+		return conn, err
+	}
+	if tcp, ok := conn.RemoteAddr().(*net.TCPAddr); !ok || !tcp.IP.IsLoopback() {
+		conn.Close()
+		return nil, fmt.Errorf("%s resolves to %s, which is not on this machine: %w", m.addr, conn.RemoteAddr(), errNotLoopback)
+	}
+	return conn, nil
+}
+
+// rerouted reports whether a call failed because a firewall cut the direct connection at once. The call was not sent
+// then, so it can be repeated. rerouted first waits for the next connection, which uses the proxy.
+func (m *member) rerouted(ctx context.Context, err error) bool {
+	if status.Code(err) != codes.Unavailable || !m.tcp.LastRoute(m.addr.HostPort).Cut() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, m.cfg.ConnectTimeout)
+	defer cancel()
+	for state := m.conn.GetState(); state != connectivity.Ready && m.conn.WaitForStateChange(ctx, state); {
+		state = m.conn.GetState()
+	}
+	return true
+}
+
+func (m *member) unary(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	err := invoke(ctx, method, req, reply, cc, opts...)
+	if m.rerouted(ctx, err) {
+		return invoke(ctx, method, req, reply, cc, opts...)
+	}
+	return err
+}
+
+func (m *member) stream(
+	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	s, err := open(ctx, desc, cc, method, opts...)
+	if m.rerouted(ctx, err) {
+		return open(ctx, desc, cc, method, opts...)
+	}
+	return s, err
+}

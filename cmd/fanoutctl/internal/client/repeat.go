@@ -1,0 +1,101 @@
+package client
+
+import (
+	"crypto/rand"
+	"path"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// rolloutIDLength is the length that StartRolloutRequest.rollout_id requires.
+const rolloutIDLength = 10
+
+// aboutOneAgent reports whether a request would mean something else at another member.
+func aboutOneAgent(req any) bool {
+	switch req := req.(type) {
+	case *adminv1.AcceptClockRequest:
+		return true
+	case *adminv1.DoctorRequest:
+		return req.GetHere()
+	}
+	return false
+}
+
+// repeatable reports whether a request may be sent again after an agent may have acted on it. A change is not, unless
+// it is listed here. A second approval could pass the next gate, and a second "member lead" could move the leader
+// again. Others would undo what a colleague did meanwhile, or report a failure although they have succeeded.
+func repeatable(method string, req any) bool {
+	switch req := req.(type) {
+	case *adminv1.PublishRequest: // an image that is published gets no second revision
+		return true
+	case *adminv1.CreateTokenRequest: // the client makes the token, and the catalog stores it once
+		return true
+	case *adminv1.VerifyRequest: // a repair writes only what is still wrong
+		return true
+	case *adminv1.StartRolloutRequest:
+		return req.GetDryRun() || req.GetRolloutId() != ""
+	case *adminv1.SteerRolloutRequest: // a rollback is final, and a second one changes nothing
+		return req.GetVerb() == catalog.SteerRollback
+	}
+	m := access.Methods[method]
+	return m.Anybody || m.Reads || m.VerbFor(req) == access.View
+}
+
+// resumable reports whether a stream may begin again after some of its messages have arrived. Those of a publish
+// describe a state, so it does no harm to get them twice. Watches connect again by themselves.
+func resumable(req any) bool {
+	publish, ok := req.(*adminv1.PublishRequest)
+	return ok && !publish.GetExisting()
+}
+
+// withRolloutID makes the start of a rollout repeatable. Other requests stay as they are.
+func withRolloutID(req any) any {
+	start, ok := req.(*adminv1.StartRolloutRequest)
+	if !ok || start.GetDryRun() {
+		return req
+	}
+	start = proto.CloneOf(start)
+	start.RolloutId = strings.ToLower(rand.Text()[:rolloutIDLength])
+	return start
+}
+
+// withFailover marks a publish that does not go to the first member. Other requests stay as they are.
+func withFailover(req any) any {
+	publish, ok := req.(*adminv1.PublishRequest)
+	if !ok {
+		return req
+	}
+	publish = proto.CloneOf(publish)
+	publish.Failover = true
+	return publish
+}
+
+// checkCommand returns the command that shows whether a call that is not repeatable has taken effect.
+func checkCommand(method string) string {
+	switch path.Base(method) {
+	case "StartRollout", "SteerRollout":
+		return "fanoutctl rollout list"
+	case "Unpublish", "Purge", "Undo":
+		return "fanoutctl where REF"
+	case "SettleConflict":
+		return "fanoutctl conflicts"
+	case "AllowDeletions", "RestoreDeletions":
+		return "fanoutctl deletions"
+	case "AddMember", "RemoveMember", "Lead":
+		return "fanoutctl member list"
+	case "SetAccess", "SetBudgets", "SetGroupConfigs", "SetPlan", "SetPolicies":
+		return "fanoutctl get"
+	case "OverrideRate":
+		return "fanoutctl links"
+	case "DeleteToken":
+		return "fanoutctl token list"
+	case "SetFreeze", "ForgetGroup", "AcceptEpoch", "AcceptClock":
+		return "fanoutctl tree"
+	}
+	return "fanoutctl audit"
+}

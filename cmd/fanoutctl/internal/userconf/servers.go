@@ -1,0 +1,75 @@
+package userconf
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/files"
+)
+
+// Older versions of fanoutctl refuse unknown keys, and take a list of addresses for one. So Save writes only the first
+// address of a context to the configuration, and the whole list to a file beside it. That list counts only while it
+// starts with the address in the configuration, which an older version or a person may change.
+
+func serversPath(config string) string { return filepath.Join(filepath.Dir(config), "servers.json") }
+
+// SplitServers returns the addresses of a comma-separated list. The path of a socket may have commas, so a socket at
+// the start is the only address.
+func SplitServers(list string) []string {
+	if strings.HasPrefix(list, "unix:") {
+		return []string{list}
+	}
+	servers := strings.Split(list, ",")
+	for i, s := range servers {
+		servers[i] = strings.TrimSpace(s)
+	}
+	return servers
+}
+
+// loadServers gives the contexts their whole lists.
+func (f *File) loadServers(config string) error {
+	b, err := files.ReadFile(serversPath(config))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	var lists map[string]string
+	if err == nil {
+		err = json.Unmarshal(b, &lists)
+	}
+	if err != nil {
+		return fmt.Errorf("reading configuration %s: %w", serversPath(config), err)
+	}
+	for name, c := range f.Contexts {
+		if SplitServers(lists[name])[0] == c.Server {
+			c.Server = lists[name]
+			f.Contexts[name] = c
+		}
+	}
+	return nil
+}
+
+// saveServers writes the lists, and returns the configuration with only the first address of each context.
+func (f *File) saveServers(config string) (*File, error) {
+	rest := &File{Version: f.Version, Current: f.Current, Contexts: map[string]Context{}}
+	lists := map[string]string{}
+	for name, c := range f.Contexts {
+		if servers := SplitServers(c.Server); len(servers) > 1 {
+			lists[name] = c.Server
+			c.Server = servers[0]
+		}
+		rest.Contexts[name] = c
+	}
+	if _, err := os.Stat(serversPath(config)); err != nil && len(lists) == 0 {
+		return rest, nil
+	}
+	b, err := json.MarshalIndent(lists, "", "  ")
+	if err != nil {
+		return nil, err
+	}
+	return rest, replace(serversPath(config), append(b, '\n'))
+}
