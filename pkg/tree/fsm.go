@@ -44,7 +44,8 @@ type fsm struct {
 	restored   bool   // no command was applied since a snapshot was restored
 	limit      int64
 
-	configured atomic.Uint64 // raft index of the last configuration change, before which everything is applied
+	// configuration is the last one of raft before which everything is applied; nil if there is none yet.
+	configuration atomic.Pointer[raft.Configuration]
 }
 
 func newFSM(dataDir string, limit int64) *fsm {
@@ -119,9 +120,9 @@ func (f *fsm) fail(err error) error {
 }
 
 // StoreConfiguration implements raft.ConfigurationStore. Raft calls it in the order of the log, so everything
-// before index is applied.
-func (f *fsm) StoreConfiguration(index uint64, _ raft.Configuration) {
-	f.configured.Store(index)
+// before the configuration is applied.
+func (f *fsm) StoreConfiguration(_ uint64, conf raft.Configuration) {
+	f.configuration.Store(&conf)
 	f.reconfigured.Notify()
 	f.changed.Notify()
 }
@@ -154,7 +155,10 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.replace(m)
-	f.bytes, f.index, f.restored = 0, raftio.IndexOf(r), true
+	meta := raftio.MetaOf(r)
+	f.bytes, f.index, f.restored = 0, meta.Index, true
+	f.configuration.Store(&meta.Configuration)
+	f.reconfigured.Notify()
 	f.changed.Notify()
 	return nil
 }

@@ -3,7 +3,6 @@ package tree
 import (
 	"errors"
 	"slices"
-	"strconv"
 
 	"github.com/hashicorp/raft"
 )
@@ -20,18 +19,17 @@ func (n *Node) CaughtUp() bool {
 	if r == nil {
 		return false
 	}
-	future := r.GetConfiguration()
-	if future.Error() != nil {
-		return false
-	}
-	votes := slices.ContainsFunc(future.Configuration().Servers,
-		func(s raft.Server) bool { return s.ID == n.id && s.Suffrage == raft.Voter })
-	snapshot, _ := strconv.ParseUint(r.Stats()["last_snapshot_index"], 10, 64)
-	if !votes || max(n.fsm.configured.Load(), snapshot) < future.Index() {
+	// Raft uses a configuration as soon as it is in the log, which may be long before the entries ahead of it are applied.
+	applied := n.fsm.configuration.Load()
+	if applied == nil || !n.hasVoteIn(*applied) || !n.hasVoteIn(r.GetConfiguration().Configuration()) {
 		return false
 	}
 	n.caughtUp.Store(true)
 	return true
+}
+
+func (n *Node) hasVoteIn(conf raft.Configuration) bool {
+	return slices.ContainsFunc(conf.Servers, func(s raft.Server) bool { return s.ID == n.id && s.Suffrage == raft.Voter })
 }
 
 // LogRead reports whether this member has applied what its log contained when Run began. Until then its

@@ -6,13 +6,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// IndexedSnapshots adds the raft index to the snapshots that the fsm restores.
+// IndexedSnapshots adds the raft index and configuration to the snapshots that the fsm restores.
 type IndexedSnapshots struct{ raft.SnapshotStore }
 
 // indexedSnapshot is the content of one.
 type indexedSnapshot struct {
 	io.ReadCloser
-	index uint64
+	meta raft.SnapshotMeta
 }
 
 // Open implements raft.SnapshotStore.
@@ -21,18 +21,18 @@ func (s IndexedSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, er
 	if err != nil {
 		return nil, nil, err
 	}
-	return meta, indexedSnapshot{r, meta.Index}, nil
+	return meta, indexedSnapshot{r, *meta}, nil
 }
 
-// IndexOf returns the raft index of a snapshot that raft passes to the fsm.
-func IndexOf(r io.ReadCloser) uint64 {
+// MetaOf returns the metadata of a snapshot that raft passes to the fsm.
+func MetaOf(r io.ReadCloser) raft.SnapshotMeta {
 	for {
 		if s, ok := r.(indexedSnapshot); ok {
-			return s.index
+			return s.meta
 		}
 		w, ok := r.(raft.ReadCloserWrapper)
 		if !ok {
-			return 0
+			return raft.SnapshotMeta{}
 		}
 		r = w.WrappedReadCloser()
 	}
