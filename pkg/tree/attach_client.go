@@ -20,6 +20,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/transport/deflate"
+	"github.com/fanout-io/fanout/internal/transport/known"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -51,8 +52,11 @@ func (a *attachClient) run() {
 	if sub := a.l.n.cfg.Settings.GetSubscribe(); sub.GetKeep() > 0 || sub.GetTags() != nil {
 		a.awaitLevel()
 	}
+	parents, fallbacks := a.newProber(ctx, known.Parent), a.newProber(ctx, known.Fallback)
+	defer parents.stop()
+	defer fallbacks.stop()
 	for first := 0; ctx.Err() == nil; {
-		tr := a.attachToAny(ctx, cfg.Parents, first, false)
+		tr := parents.attach(first)
 		if first = tr.next; tr.attached {
 			lost = time.Time{}
 		} else if lost.IsZero() {
@@ -60,7 +64,7 @@ func (a *attachClient) run() {
 		}
 		if !tr.attached && len(cfg.FallbackParents) > 0 && time.Since(lost) >= cfg.Timeouts.Fallback &&
 			ctx.Err() == nil {
-			tr = a.attachToAny(ctx, cfg.FallbackParents, 0, true)
+			tr = fallbacks.attach(0)
 		}
 		err := tr.err
 		if ctx.Err() != nil {
@@ -68,6 +72,8 @@ func (a *attachClient) run() {
 		}
 		if tr.attached {
 			a.patience = cfg.Timeouts.Call
+			parents.discardResults()
+			fallbacks.discardResults()
 		} else if errors.Is(err, errSilent) { // the answer may be on its way, behind a long queue
 			a.patience = max(min(2*a.patience, cfg.Timeouts.Silence), cfg.Timeouts.Call)
 		}
@@ -216,9 +222,9 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	h.call = stream.Context()
 	h.touch()
 	routes := &parentRoutes{a: a, group: welcome.GetGroup(), gate: Peer{Site: gateOf(welcome), Addr: addr},
-		configured: n.cfg.Parents}
+		role: known.Parent, configured: n.cfg.Parents}
 	if fallback {
-		routes.configured = n.cfg.FallbackParents
+		routes.role, routes.configured = known.Fallback, n.cfg.FallbackParents
 	}
 	routes.setMembers(welcome.GetParents())
 	routes.publish(welcome.GetParents().GetMembers(), nil) // before the first record needs a source
@@ -310,7 +316,7 @@ func checkParents(p *treev1.Parents) error {
 			return message.Errorf("malformed parents")
 		}
 	}
-	return nil
+	return checkGroupAddresses(p.GetAll(), p.GetAbove())
 }
 
 // gateOf returns the site from which a welcome has arrived: the parent's root, or a member that relays.
@@ -422,40 +428,4 @@ func (a *attachClient) watchAccepted(h *liveStream, told string) {
 		case <-changed:
 		}
 	}
-}
-
-// watchForParent ends a stream to a fallback parent when a parent has a root again.
-func (a *attachClient) watchForParent(h *liveStream) {
-	cfg := &a.l.n.cfg
-	for pause(h.ctx, cfg.Timeouts.Probe) {
-		if slices.ContainsFunc(cfg.Parents, func(addr string) bool { return a.rootAt(h.ctx, addr) != "" }) {
-			h.cancel(fmt.Errorf("%w: a parent is back", errAgain))
-			return
-		}
-	}
-}
-
-// watchForNextRoot ends a silent stream when another parent names a new root. Silence alone may be a slow
-// link, so it ends a stream much later.
-func (a *attachClient) watchForNextRoot(h *liveStream, routes *parentRoutes, root string) {
-	cfg := &a.l.n.cfg
-	for pause(h.ctx, cfg.Timeouts.Stream) {
-		for _, other := range cfg.Parents {
-			if other == routes.gate.Addr || h.quiet() < max(cfg.Timeouts.silence(), a.overdue()) {
-				continue
-			}
-			if next := a.rootAt(h.ctx, other); next != "" && next != routes.advertised(root) {
-				h.cancel(fmt.Errorf("%s is silent, and the root is at %s now", root, message.Shorten(next)))
-				return
-			}
-		}
-	}
-}
-
-// rootAt asks a parent for the fabric address of its root. It returns "" if there is none, or no answer.
-func (a *attachClient) rootAt(ctx context.Context, addr string) string {
-	if id := a.identify(ctx, addr); grouppath.Below(a.l.n.cfg.Group, id.GetGroup()) {
-		return id.GetRoot()
-	}
-	return ""
 }

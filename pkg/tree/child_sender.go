@@ -125,6 +125,9 @@ func (s *childSender) run(ctx context.Context) error {
 			if err := s.checkGrants(); err != nil {
 				return err
 			}
+			if err := s.sendParents(); err != nil { // the roster does not show all changes of the members
+				return err
+			}
 			if s.rest.tick(); s.l.hasRivals(s.group) {
 				s.rest.wake() // heartbeats show whether they are clones
 			}

@@ -56,6 +56,9 @@ type Config struct {
 	Version string
 	// DataDir contains the directory "raft", with the raft log and its snapshots.
 	DataDir string
+	// PeersDir is the directory in which this member remembers the addresses of other agents; default DataDir. If it
+	// outlasts DataDir, a member that has lost its data still finds its group and its parent.
+	PeersDir string
 	// RaftListen is the address of the raft listener. It may be empty in a group of one.
 	RaftListen string
 	// RaftAdvertise is the address at which other members reach the raft listener; default RaftListen.
@@ -66,7 +69,7 @@ type Config struct {
 	// FabricAdvertise is the address at which children and other members reach this agent's gRPC server.
 	FabricAdvertise string
 	// Parents are the fabric addresses of the parent group's members; none at headquarters. FallbackParents
-	// belong to groups further up.
+	// belong to groups further up. The node learns the members that are missing here.
 	Parents, FallbackParents []string
 	// RegistryType as in the configuration file. "none" makes this member a witness.
 	RegistryType string

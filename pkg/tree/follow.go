@@ -109,6 +109,7 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 				return err
 			}
 			n.trust.note(roster.GetTrust())
+			n.learnFromRoot(roster)
 			n.lastRoster.Store(roster)
 			n.metrics.head.Set(float64(roster.GetHead()))
 			n.rosterChanged.Notify()
@@ -121,7 +122,7 @@ func checkRoster(r *treev1.Roster) error {
 		!message.ValidText(r.GetCarrier(), r.GetParent()) {
 		return message.Errorf("a roster of %d members and %d parents", len(r.GetMembers()), len(r.GetParents()))
 	}
-	return nil
+	return checkGroupAddresses(r.GetKnownParents(), r.GetKnownFallbacks())
 }
 
 // watchLeader ends a stream when the member at its other end is no longer the root.

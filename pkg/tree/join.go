@@ -34,6 +34,9 @@ func (n *Node) joinGroup(ctx context.Context, r *raft.Raft) {
 			if err := n.storeServers(); err != nil {
 				n.log.Debug("the list of members was not stored", "error", err)
 			}
+			if stored := n.stored.Load(); n.CaughtUp() && !stored.New {
+				n.known.SetMembers(stored.Others)
+			}
 			n.checkOtherGroup(ctx)
 			pauses.reset()
 			led = time.Now()
@@ -116,6 +119,7 @@ func (n *Node) isOnlyVoter(r *raft.Raft) bool {
 
 func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 	answers, err := n.askMembers(ctx)
+	maps.Copy(answers, n.askCallers(ctx))
 	n.noteMembers(answers)
 	if r.LastIndex() == 0 {
 		occupied := false
@@ -125,6 +129,11 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 		if !occupied && len(n.formerVoters()) > 0 {
 			return errors.Join(errors.New("this member has lost its raft log, and no member that answers has one: start "+
 				"the others, or create the group again"), err)
+		}
+		if missing := n.missingLaterMembers(answers); !occupied && len(missing) > 0 {
+			return errors.Join(fmt.Errorf("this member has lost its data, and waits for the other members (%s): start "+
+				"them, or if they are gone for good, delete %s and restart this agent",
+				strings.Join(missing, ", "), n.known.Path()), err)
 		}
 		if !occupied {
 			if err != nil {
@@ -167,6 +176,14 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 	return errors.Join(errs...)
 }
 
+// missingLaterMembers returns the members that have not answered, and that the configuration does not list. They may
+// have the group's log.
+func (n *Node) missingLaterMembers(answers map[string]*treev1.IdentifyResponse) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(n.known.Members())), func(site string) bool {
+		return answers[site] != nil || n.cfg.Members[site] != ""
+	})
+}
+
 // FormerName returns the earlier name of this site if it was the only member of its group then. No other member can let it in
 // under its new name. Otherwise it is "".
 func (n *Node) FormerName() string {
@@ -195,6 +212,7 @@ func (n *Node) noteMembers(answers map[string]*treev1.IdentifyResponse) {
 // others as in the configuration or else in the catalog.
 func (n *Node) addresses() map[string]string {
 	out := map[string]string{}
+	maps.Copy(out, n.known.Members())
 	maps.Copy(out, n.formerVoters())
 	for _, m := range n.Catalog().Members() {
 		if m.RaftAddress != "" {
@@ -309,10 +327,26 @@ func (n *Node) checkOtherGroup(ctx context.Context) {
 					site, n.cfg.Group, root)
 			}
 		}
+		if why == "" && len(n.Servers()) == 1 {
+			why = n.calledByOtherGroup(ctx)
+		}
 	}
 	if old := n.otherGroup.Swap(&why); why != "" && (old == nil || *old != why) {
 		n.log.Warn("this agent's disk has another group than the configured one", "reason", why)
 	}
+}
+
+// calledByOtherGroup returns the reason for Estranged if a running group counts this site as its member. This agent has
+// then lost all that it knew of the others, and has founded a second group.
+func (n *Node) calledByOtherGroup(ctx context.Context) string {
+	answers := n.askCallers(ctx)
+	if len(answers) == 0 {
+		return ""
+	}
+	site := slices.Min(slices.Collect(maps.Keys(answers)))
+	return fmt.Sprintf("this agent has founded a second group %s, although it is a member of that of %s: add that member "+
+		"to raft.members, stop this agent, move 'raft' and 'store' out of its dataDir, and start it again",
+		n.cfg.Group, site)
 }
 
 // Estranged returns the reason why the group on this root's disk is not the configured one; "" if it is.

@@ -16,6 +16,7 @@
 //
 //   - In raft, durable: the catalog (records and position), the group's members and settings, and the groups
 //     below with their demands.
+//   - In a file of each member: the addresses of other agents that it has learned. See package known.
 //   - In the root's memory, for one term: connections, health and the roster. The next root learns them from
 //     the streams that reach it.
 //   - Nowhere: how far a child group has followed. The child sends its position each time it attaches.
@@ -45,6 +46,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/fanout-io/fanout/internal/transport/known"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
@@ -71,6 +73,8 @@ type Node struct {
 	lastDemand demandCache
 	siteGroups siteGroups
 	book       addressBook
+	known      *known.Book
+	callers    callers
 
 	raft atomic.Pointer[raft.Raft] // while Run runs
 	// caughtUp caches a true result of CaughtUp.
@@ -130,6 +134,7 @@ func New(cfg Config) (*Node, error) {
 		fsm: newFSM(cfg.DataDir, cfg.SnapshotBytes), own: health.NewTable(func(string) bool { return true }),
 		stopped: make(chan struct{}), waiting: "starting", level: catalog.FeatureLevel,
 	}
+	n.known = openKnown(&cfg)
 	n.own.Env = cfg.Env
 	n.stored.Store(new(readServers(cfg.DataDir)))
 	n.self = n.own.Join(cfg.Group, cfg.Site)
@@ -216,6 +221,7 @@ func (n *Node) live(ctx context.Context, r *raft.Raft, disk *raftio.Disk) error 
 	wg.Go(func() { n.follow(inner, r) })
 	wg.Go(func() { n.joinGroup(inner, r) })
 	wg.Go(func() { n.locateMembers(inner, r) })
+	wg.Go(func() { n.saveKnown(inner) })
 	wg.Go(func() { n.compareState(inner) })
 	select {
 	case <-ctx.Done():

@@ -9,6 +9,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/transport/known"
+	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -18,6 +21,7 @@ import (
 type parentRoutes struct {
 	a     *attachClient
 	group string // the parent group
+	role  known.Role
 	// gate is the member at the other end of the stream's connection, with the address that was dialled.
 	gate Peer
 	// configured are the addresses in the configuration, of the parents or of the fallback parents.
@@ -30,6 +34,9 @@ type parentRoutes struct {
 // setMembers stores the members that the parent reports.
 func (p *parentRoutes) setMembers(members *treev1.Parents) {
 	p.members.Store(members)
+	n := p.a.l.n
+	n.known.NoteRoute(p.gate.Addr, p.advertised(p.gate.Site))
+	n.learnFromParent(p.role, members)
 	p.changed.Notify()
 }
 
@@ -94,7 +101,7 @@ func (p *parentRoutes) search(ctx context.Context, members []*treev1.ParentMembe
 	answers := make([]*treev1.IdentifyResponse, len(addrs))
 	var wg sync.WaitGroup
 	for i, addr := range addrs {
-		wg.Go(func() { answers[i] = p.a.identify(ctx, addr) })
+		wg.Go(func() { answers[i] = p.a.identify(ctx, addr, p.a.l.n.cfg.Timeouts.Call) })
 	}
 	wg.Wait()
 	found := map[string]string{}
@@ -129,14 +136,18 @@ func (p *parentRoutes) publish(members []*treev1.ParentMember, found map[string]
 	p.a.set(func() { p.a.members = sources })
 }
 
-// identify returns the identity of the agent at a fabric address; nil if none answers.
-func (a *attachClient) identify(ctx context.Context, addr string) *treev1.IdentifyResponse {
-	ctx, cancel := context.WithTimeout(ctx, a.l.n.cfg.Timeouts.Call)
+// identify returns the identity of the agent at a fabric address; nil if none answers. It notes in the book to
+// which member the address leads.
+func (a *attachClient) identify(ctx context.Context, addr string, timeout time.Duration) *treev1.IdentifyResponse {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	conn, err := a.l.n.cfg.Dial(ctx, addr)
 	if err != nil {
 		return nil
 	}
 	id, _ := treev1.NewTreeServiceClient(conn).Identify(ctx, &treev1.IdentifyRequest{})
+	if grouppath.Below(a.l.n.cfg.Group, id.GetGroup()) && message.ValidText(id.GetFabricAddress()) {
+		a.l.n.known.NoteRoute(addr, id.GetFabricAddress())
+	}
 	return id
 }

@@ -196,6 +196,7 @@ func (l *raftListener) admit(ctx context.Context, h *treev1.RaftHello) error {
 	if l.n.isStalled() { // each channel would leave a goroutine that waits for the disk
 		return raftio.ErrStalled
 	}
+	l.n.noteCaller(ctx, h)
 	if to := h.GetChannel().GetTo(); to != string(l.n.id) {
 		return refused("the hello is for server %q, and this is %s", to, l.n.id)
 	}

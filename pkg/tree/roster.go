@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/transport/known"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -152,6 +153,7 @@ func (l *leadership) makeRoster() *treev1.Roster {
 	n := l.n
 	r := &treev1.Roster{Parent: l.attach.parent(), Parents: l.attach.parents(), Head: l.head(),
 		CutOff: l.attach.currentCutOff(), Unpublished: l.unpublishedAtHeadquarters(), Trust: n.trust.current()}
+	r.KnownParents, r.KnownFallbacks = n.routesTo(known.Parent), n.routesTo(known.Fallback)
 	connected := l.connected()
 	relays := onlyWitnesses(connected) && onlyWitnesses(n.Catalog().Members())
 	var working, failing []*treev1.ParentMember
@@ -243,9 +245,4 @@ func (l *leadership) publishRoster(r *treev1.Roster) {
 	l.roster.Store(r)
 	l.n.metrics.head.Set(float64(r.Head))
 	l.n.rosterChanged.Notify()
-}
-
-// parentMembers returns the members from which children may fetch.
-func (l *leadership) parentMembers() *treev1.Parents {
-	return &treev1.Parents{Members: l.roster.Load().GetMembers()}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/transport/known"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -47,7 +48,7 @@ func (n *Node) Tombstones(ctx context.Context, delivered map[catalog.Ref]uint64)
 // askForTombstones returns the answer of the first parent that has one.
 func (n *Node) askForTombstones(ctx context.Context, epoch string, refs []string) (*treev1.GetTombstonesResponse, error) {
 	req := &treev1.GetTombstonesRequest{Group: n.cfg.Group, Site: n.cfg.Site, Epoch: epoch, Refs: refs}
-	ask := func(addr string) (*treev1.GetTombstonesResponse, error) {
+	ask := func(ctx context.Context, addr string) (*treev1.GetTombstonesResponse, error) {
 		ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeouts.Silence)
 		defer cancel()
 		conn, err := n.cfg.Dial(ctx, addr)
@@ -56,16 +57,12 @@ func (n *Node) askForTombstones(ctx context.Context, epoch string, refs []string
 		}
 		return treev1.NewTreeServiceClient(conn).GetTombstones(ctx, req)
 	}
-	errs := []error{errors.New("no parent says which tags were deleted")}
-	for _, addr := range slices.Concat(n.cfg.Parents, n.cfg.FallbackParents) {
-		resp, err := ask(addr)
-		if err == nil {
-			resp.PrunedEarly = max(resp.PrunedEarly, n.Catalog().PrunedEarly())
-			return resp, nil
-		}
-		errs = append(errs, fmt.Errorf("%s: %w", addr, err))
+	resp, err := known.Ask(ctx, n.Above().InOrder(), ask)
+	if err != nil {
+		return nil, errors.Join(errors.New("no parent says which tags were deleted"), err)
 	}
-	return nil, errors.Join(errs...)
+	resp.PrunedEarly = max(resp.PrunedEarly, n.Catalog().PrunedEarly())
+	return resp, nil
 }
 
 // GetTombstones implements the tree service.

@@ -1,0 +1,64 @@
+package tree
+
+import (
+	"context"
+	"maps"
+	"sync"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/fanout-io/fanout/pkg/tree/internal/message"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// callers are unknown sites of this group whose raft calls this site. A member that has lost its data, or was away
+// while the others were replaced, may know none of today's members. But their root still calls it.
+//
+// A caller gets no rights by calling. It is only asked, and its answer counts if it has a root.
+type callers struct {
+	mu    sync.Mutex
+	addrs map[string]string // raft addresses by site
+}
+
+// noteCaller records the sender of a hello for a channel, if it is such a site.
+func (n *Node) noteCaller(ctx context.Context, h *treev1.RaftHello) {
+	site, addr := h.GetSite(), h.GetRaftAddress()
+	called, _ := splitID(raft.ServerID(h.GetChannel().GetTo()))
+	switch {
+	case h.GetGroup() != n.cfg.Group, called != n.cfg.Site:
+		return
+	case site == "", addr == "", !message.ValidText(site, addr):
+		return
+	case n.memberSite(site), n.Catalog().Member(site).GetRemoved():
+		return
+	case n.cfg.AuthorizePeer(ctx, n.cfg.Group, site) != nil:
+		return
+	}
+	c := &n.callers
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.addrs == nil || len(c.addrs) >= MaxMembers {
+		c.addrs = map[string]string{}
+	}
+	c.addrs[site] = addr
+}
+
+// askCallers returns the identities of the callers that have a root, by site. It forgets the others.
+func (n *Node) askCallers(ctx context.Context) map[string]*treev1.IdentifyResponse {
+	c := &n.callers
+	c.mu.Lock()
+	addrs := maps.Clone(c.addrs)
+	c.mu.Unlock()
+	answers := map[string]*treev1.IdentifyResponse{}
+	for site, addr := range addrs {
+		id := n.probe(ctx, addr, site)
+		if id.GetRootRaftAddress() != "" && !n.Catalog().Member(site).GetRemoved() {
+			answers[site] = id
+			continue
+		}
+		c.mu.Lock()
+		delete(c.addrs, site)
+		c.mu.Unlock()
+	}
+	return answers
+}

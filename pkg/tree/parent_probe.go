@@ -1,0 +1,183 @@
+package tree
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/transport/known"
+	"github.com/fanout-io/fanout/pkg/tree/internal/message"
+)
+
+// prober asks who answers at the addresses of a group above. The probes run in the background, so that a silent
+// address delays no other. Only one goroutine may use a prober.
+type prober struct {
+	a       *attachClient
+	role    known.Role
+	ctx     context.Context
+	cancel  context.CancelFunc
+	probes  sync.WaitGroup
+	pending map[string]bool // by address; the receiver of a result deletes it
+	results chan probeResult
+}
+
+type probeResult struct {
+	addr     string
+	answered bool   // by an agent of the right group
+	root     string // the fabric address of that agent's root; "" if it has none
+}
+
+func (a *attachClient) newProber(ctx context.Context, role known.Role) *prober {
+	p := &prober{a: a, role: role, pending: map[string]bool{}, results: make(chan probeResult)}
+	p.ctx, p.cancel = context.WithCancel(ctx)
+	return p
+}
+
+func (p *prober) stop() {
+	p.cancel()
+	p.probes.Wait()
+}
+
+// discardResults drops the results that have arrived. They are out of date after a stream has run.
+func (p *prober) discardResults() {
+	for {
+		select {
+		case r := <-p.results:
+			delete(p.pending, r.addr)
+		default:
+			return
+		}
+	}
+}
+
+// probe asks at each address that has no pending probe, except for one.
+func (p *prober) probe(addrs known.Addresses, except string) {
+	cfg := &p.a.l.n.cfg
+	for _, addr := range slices.Concat(addrs.Configured, addrs.Learned) {
+		if p.pending[addr] || addr == except {
+			continue
+		}
+		p.pending[addr] = true
+		p.probes.Go(func() {
+			id := p.a.identify(p.ctx, addr, cfg.Timeouts.Silence)
+			// A learned address may belong to a machine of another group by now.
+			expected := slices.Contains(addrs.Configured, addr) || id.GetGroup() == addrs.Group
+			result := probeResult{addr: addr}
+			if expected && grouppath.Below(cfg.Group, id.GetGroup()) {
+				result.answered, result.root = true, id.GetRoot()
+			}
+			select {
+			case p.results <- result:
+			case <-p.ctx.Done():
+			}
+		})
+	}
+}
+
+// attach makes one attempt to attach to the group, and returns when its stream has ended. If all members are
+// configured, it begins with the address of the index first.
+func (p *prober) attach(first int) attempt {
+	addrs, fallback := p.a.l.n.known.Addresses(p.role), p.role == known.Fallback
+	if len(addrs.Learned) == 0 {
+		return p.a.attachToAny(p.ctx, addrs.Configured, first, fallback)
+	}
+	return p.a.attachToAny(p.ctx, p.candidates(addrs), 0, fallback)
+}
+
+// candidates returns the addresses for one attempt, the configured ones first. A learned address must have answered. A
+// configured one is left out only while it is silent and another address has answered.
+func (p *prober) candidates(addrs known.Addresses) []string {
+	p.probe(addrs, "")
+	answered := p.collect(addrs.Configured)
+	var out []string
+	for _, addr := range addrs.Configured {
+		if !p.pending[addr] {
+			out = append(out, addr)
+		}
+	}
+	for _, addr := range addrs.Learned {
+		if answered[addr] {
+			out = append(out, addr)
+		}
+	}
+	if len(answered) == 0 || len(out) == 0 {
+		return addrs.Configured
+	}
+	return out
+}
+
+// collect waits a short time for results, and returns the addresses that have answered. It returns as soon as it has
+// the best way to a root. A result that comes later counts for the next attempt.
+func (p *prober) collect(configured []string) map[string]bool {
+	answered, hasRoot := map[string]bool{}, false
+	timeout := time.After(p.a.l.n.cfg.Timeouts.Stream)
+	for len(p.pending) > 0 {
+		select {
+		case <-p.ctx.Done():
+			return answered
+		case <-timeout:
+			return answered
+		case r := <-p.results:
+			delete(p.pending, r.addr)
+			if r.answered {
+				answered[r.addr] = true
+			}
+			hasRoot = hasRoot || r.root != ""
+			isBest := r.root != "" && slices.Contains(configured, r.addr)
+			betterMayCome := slices.ContainsFunc(configured, func(addr string) bool { return p.pending[addr] })
+			if isBest || hasRoot && !betterMayCome {
+				return answered
+			}
+		}
+	}
+	return answered
+}
+
+// watchForParent ends a stream to a fallback parent when a parent has a root again.
+func (a *attachClient) watchForParent(h *liveStream) {
+	p := a.newProber(h.ctx, known.Parent)
+	defer p.stop()
+	tick := time.NewTicker(a.l.n.cfg.Timeouts.Probe)
+	defer tick.Stop()
+	for {
+		select {
+		case <-h.ctx.Done():
+			return
+		case <-tick.C:
+			p.probe(a.l.n.known.Addresses(known.Parent), "")
+		case r := <-p.results:
+			delete(p.pending, r.addr)
+			if r.root != "" {
+				h.cancel(fmt.Errorf("%w: a parent is back", errAgain))
+			}
+		}
+	}
+}
+
+// watchForNextRoot ends a silent stream when another parent names a new root. Silence alone may be a slow
+// link, so it ends a stream much later.
+func (a *attachClient) watchForNextRoot(h *liveStream, routes *parentRoutes, root string) {
+	timeouts := a.l.n.cfg.Timeouts
+	p := a.newProber(h.ctx, known.Parent)
+	defer p.stop()
+	tick := time.NewTicker(timeouts.Stream)
+	defer tick.Stop()
+	for {
+		select {
+		case <-h.ctx.Done():
+			return
+		case <-tick.C:
+			if h.quiet() >= max(timeouts.silence(), a.overdue()) {
+				p.probe(a.l.n.known.Addresses(known.Parent), routes.gate.Addr)
+			}
+		case r := <-p.results:
+			delete(p.pending, r.addr)
+			if r.root != "" && r.root != routes.advertised(root) {
+				h.cancel(fmt.Errorf("%s is silent, and the root is at %s now", root, message.Shorten(r.root)))
+			}
+		}
+	}
+}
