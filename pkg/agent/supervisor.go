@@ -24,6 +24,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/timesync"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 const (
@@ -106,7 +107,8 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	if cfg.Registry.Type == "embedded" {
 		g.Go(func() error { return s.runRegistry(ctx) })
 	}
-	reporter := &standby.Reporter{Config: cfg, Env: s.opts.Env, Identity: s.identity, Problem: s.toReport}
+	reporter := &standby.Reporter{Config: cfg, Env: s.opts.Env, Identity: s.identity, Problem: s.toReport,
+		Parents: s.parents}
 	g.Go(func() error { reporter.Run(ctx); return nil })
 	g.Go(func() error { return s.runAgents(ctx) })
 	return g.Wait()
@@ -201,6 +203,14 @@ func (s *Supervisor) startStandby(cfg *config.Config) (stop func(), err error) {
 		s.logger.Debug("the socket can't be opened", "error", err)
 	}
 	return (&standby.Server{Config: cfg, Problem: s.problem.Load}).Start(web, socket), nil
+}
+
+// parents is standby.Reporter.Parents.
+func (s *Supervisor) parents() []string {
+	if a := s.Agent(); a != nil {
+		return a.Node.Above().InOrder()
+	}
+	return tree.StoredAbove(setup.ConfiguredTree(s.config.Load())).InOrder()
 }
 
 // toReport is standby.Reporter.Problem.

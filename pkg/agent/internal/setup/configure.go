@@ -2,6 +2,7 @@ package setup
 
 import (
 	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/files"
@@ -15,11 +16,20 @@ import (
 // ConfiguredTree returns the part of the tree's configuration that follows from the file.
 func ConfiguredTree(c *config.Config) tree.Config {
 	return tree.Config{
-		Site: c.Site, Group: c.Group, DataDir: c.DataDir,
+		Site: c.Site, Group: c.Group, DataDir: c.DataDir, PeersDir: peersDir(c),
 		RaftListen: c.Raft.Listen, RaftAdvertise: c.Raft.Advertise, Members: c.Raft.Members,
 		FabricAdvertise: c.Fabric.Advertise, Parents: c.Fabric.Parents, FallbackParents: c.Fabric.FallbackParents,
 		RegistryType: c.Registry.Type, Shared: desired.SharedStorage(c), Settings: desired.Settings(c),
 	}
+}
+
+// peersDir returns where the agent remembers the addresses of other agents. They complete its configuration, and should
+// outlast the loss of dataDir. An agent that renews its certificate may write beside it.
+func peersDir(c *config.Config) string {
+	if c.TLS.Renew {
+		return filepath.Dir(c.TLS.Cert)
+	}
+	return c.DataDir
 }
 
 // ConfiguredRegistry returns the part of the registry client's configuration that follows from the file. An

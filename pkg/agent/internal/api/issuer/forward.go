@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/transport/callerr"
+	"github.com/fanout-io/fanout/internal/transport/known"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/join"
 )
@@ -50,18 +51,26 @@ func answer[Res any](
 
 // elsewhere asks the other members of headquarters or, below it, the group above. errs says why this agent can't answer.
 func elsewhere[Res any](ctx context.Context, i *Issuer, forward ask[Res], errs []error) (*Res, error) {
-	for _, addr := range i.next() {
+	type reply struct {
+		res     *Res
+		refusal error // which every other agent would repeat
+	}
+	addrs := i.next()
+	got, err := known.Ask(ctx, addrs, func(ctx context.Context, addr string) (reply, error) {
 		res, err := askAt(ctx, i, addr, forward)
-		if err == nil {
-			return res, nil
+		switch {
+		case err == nil:
+			return reply{res: res}, nil
+		case join.Transient(err):
+			return reply{}, errors.New(wording.Of(err))
 		}
-		if !join.Transient(err) {
-			return nil, status.Error(status.Code(err), wording.Of(err))
-		}
-		errs = append(errs, fmt.Errorf("%s: %s", addr, wording.Of(err)))
-		if ctx.Err() != nil {
-			break
-		}
+		return reply{refusal: status.Error(status.Code(err), wording.Of(err))}, nil
+	})
+	if err == nil {
+		return got.res, got.refusal
+	}
+	if len(addrs) > 0 { // the only member of headquarters has nobody to ask
+		errs = append(errs, err)
 	}
 	return nil, status.Error(codes.Unavailable, "no agent with the authority can be reached: "+wording.Error(errors.Join(errs...)))
 }
@@ -69,7 +78,7 @@ func elsewhere[Res any](ctx context.Context, i *Issuer, forward ask[Res], errs [
 // next returns the fabric addresses of the agents that are asked from here.
 func (i *Issuer) next() (out []string) {
 	if !i.Config.Headquarters() {
-		return slices.Concat(i.Config.Fabric.Parents, i.Config.Fabric.FallbackParents)
+		return i.Node.Above().InOrder()
 	}
 	out = i.Node.OtherAddresses()
 	if len(out) > 0 && i.Node.Roster().Root != "" {

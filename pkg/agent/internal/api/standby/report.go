@@ -2,12 +2,12 @@ package standby
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/transport/known"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -30,18 +30,19 @@ type Reporter struct {
 	Identity *identity.Source // nil without TLS
 	// Problem returns nil if there is none. members are the fabric addresses of the other members, if they are known.
 	Problem func() (_ *treev1.Trouble, members []string)
+	// Parents returns the fabric addresses of the groups above.
+	Parents func() []string
 }
 
 // Run reports until ctx ends.
 func (r *Reporter) Run(ctx context.Context) {
-	parents := slices.Concat(r.Config.Fabric.Parents, r.Config.Fabric.FallbackParents)
 	var last time.Time
 	for pause := time.Duration(0); wait.Sleep(ctx, reportPoll); {
 		switch t, members := r.Problem(); {
 		case t == nil:
 			pause = 0
 		case time.Since(last) < pause:
-		case r.report(ctx, t, members) || r.report(ctx, t, parents) && len(members) == 0: // its own root overwrites what a parent knows
+		case r.report(ctx, t, members) || r.report(ctx, t, r.Parents()) && len(members) == 0: // its own root overwrites what a parent knows
 			last, pause = time.Now(), reportAgain
 		default:
 			last, pause = time.Now(), min(max(2*pause, reportPoll), reportAgain)
@@ -53,14 +54,15 @@ func (r *Reporter) Run(ctx context.Context) {
 func (r *Reporter) report(ctx context.Context, t *treev1.Trouble, addrs []string) bool {
 	conns := peers.NewPeers(r.Env, r.Identity, r.Config.Group, nil, nil)
 	defer conns.Close()
-	return slices.ContainsFunc(addrs, func(addr string) bool {
+	_, err := known.Ask(ctx, addrs, func(ctx context.Context, addr string) (*treev1.ReportDownResponse, error) {
 		ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 		defer cancel()
 		conn, err := conns.Conn(ctx, addr)
-		if err == nil {
-			_, err = treev1.NewTreeServiceClient(conn).ReportDown(ctx,
-				&treev1.ReportDownRequest{Group: r.Config.Group, Site: r.Config.Site, Problem: t})
+		if err != nil {
+			return nil, err
 		}
-		return err == nil
+		return treev1.NewTreeServiceClient(conn).ReportDown(ctx,
+			&treev1.ReportDownRequest{Group: r.Config.Group, Site: r.Config.Site, Problem: t})
 	})
+	return err == nil
 }

@@ -27,6 +27,9 @@ const (
 	// The pause between two rounds of questions doubles up to these bounds: while nobody answers, and otherwise.
 	unansweredPause, answeredPause = 10 * time.Second, 10 * time.Minute
 	askTimeout                     = 20 * time.Second
+	// learnedGrace is how long learned parents are waited for when a configured one has answered. Their addresses may
+	// be private ones, which never answer here.
+	learnedGrace = time.Second
 	// askedBelow is how many groups below are asked.
 	askedBelow = 5
 )
@@ -88,7 +91,8 @@ func (c *Checker) log(doubt *clock.Doubt) {
 // ask returns the readings of the parents, of the other members, and of some groups below.
 func (c *Checker) ask(ctx context.Context) []clock.Reading {
 	var agents []adminv1.AdminServiceClient
-	for _, addr := range slices.Concat(c.Config.Fabric.Parents, c.Config.Fabric.FallbackParents, c.Node.OtherAddresses()) {
+	above := c.Node.Above()
+	for _, addr := range slices.Concat(above.Learned(), above.Configured(), c.Node.OtherAddresses()) {
 		agents = append(agents, c.Router.Member(ctx, addr))
 	}
 	firstBelow, alone := len(agents), c.Node.Replayed()
@@ -101,8 +105,13 @@ func (c *Checker) ask(ctx context.Context) []clock.Reading {
 	ctx, cancel := context.WithTimeout(peers.Forward(ctx), askTimeout)
 	defer cancel()
 	readings := make([]clock.Reading, len(agents))
-	var asking sync.WaitGroup
+	learned := len(above.Learned())
+	var askingLearned, askingOthers sync.WaitGroup
 	for i, agent := range agents {
+		asking := &askingOthers
+		if i < learned {
+			asking = &askingLearned
+		}
 		asking.Go(func() {
 			if v, err := agent.Version(ctx, &adminv1.VersionRequest{}); err == nil && v.GetNow().IsValid() {
 				readings[i] = clock.Reading{Site: v.GetSite(), Time: cmp.Or(v.GetMachineTime(), v.GetNow()).AsTime(),
@@ -110,10 +119,27 @@ func (c *Checker) ask(ctx context.Context) []clock.Reading {
 			}
 		})
 	}
-	asking.Wait()
+	askingOthers.Wait()
+	ofConfigured := readings[learned : learned+len(above.Configured())]
+	if slices.ContainsFunc(ofConfigured, func(r clock.Reading) bool { return r.Site != "" }) {
+		grace := time.AfterFunc(learnedGrace, cancel)
+		defer grace.Stop()
+	}
+	askingLearned.Wait()
+	readings = oncePerSite(readings)
 	// Machines at one place, or in one province, are often wrong together. So two doubted clocks count only at the top:
 	// those of the groups below, or of the members if there is no such group.
 	return slices.DeleteFunc(readings, func(r clock.Reading) bool {
 		return r.Site == "" || r.Doubted && !(c.Config.Headquarters() && (r.Below || alone))
 	})
+}
+
+// oncePerSite removes the second reading of a site that has answered at two addresses.
+func oncePerSite(readings []clock.Reading) (out []clock.Reading) {
+	for _, r := range readings {
+		if !slices.ContainsFunc(out, func(other clock.Reading) bool { return other.Site == r.Site }) {
+			out = append(out, r)
+		}
+	}
+	return out
 }

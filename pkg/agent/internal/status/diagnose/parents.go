@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -17,6 +18,7 @@ import (
 type parentAnswer struct {
 	addr     string
 	fallback bool
+	replaced bool // its member has left, and the group is attached without it
 	id       *treev1.IdentifyResponse
 	err      error
 }
@@ -26,11 +28,12 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 	if d.Config.Headquarters() {
 		return nil
 	}
-	parents := d.Config.Fabric.Parents
-	addrs := append(slices.Clone(parents), d.Config.Fabric.FallbackParents...)
+	above, roster := d.Node.Above(), d.Node.Roster()
+	addrs, former := above.Configured(), slices.Concat(above.Parent.Former, above.Fallback.Former)
 	answers := make([]parentAnswer, len(addrs))
 	checks := inParallel(len(addrs), func(i int) Check {
-		a := parentAnswer{addr: addrs[i], fallback: i >= len(parents)}
+		a := parentAnswer{addr: addrs[i], fallback: i >= len(above.Parent.Configured)}
+		a.replaced = roster.Parent != "" && slices.Contains(former, a.addr)
 		a.id, a.err = d.identify(ctx, addrs[i])
 		answers[i] = a
 		c := judgeParent(d.Config.Group, d.Config.Site, a)
@@ -40,7 +43,12 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 		}
 		return c
 	})
-	roster := d.Node.Roster()
+	if learned := above.Learned(); len(learned) > 0 {
+		checks = append(checks, ok("learned parents", strings.Join(learned, ", ")))
+	}
+	if len(above.Fallback.Learned) > 0 { // the group may be attached there, although no configured address answers
+		answers = append(answers, parentAnswer{fallback: true, id: &treev1.IdentifyResponse{Group: above.Fallback.Group}})
+	}
 	attachment := judgeAttachment(d.Config.Group, roster.Root, roster.Parent, answers)
 	if why := d.Node.Detached(); why != "" && attachment.State == CheckFail {
 		attachment.Detail += ": " + why
@@ -107,6 +115,8 @@ func judgeParent(group, site string, a parentAnswer) Check {
 		replace = fmt.Sprintf("remove the address from %s; it takes only agents of groups above %s", key, group)
 	}
 	switch {
+	case a.replaced && !grouppath.Below(group, there):
+		return ok(name, "no member has this address any more, and the site has learned the current ones")
 	case a.err != nil:
 		if detail, fix := peers.ExplainHandshake(a.err); detail != "" {
 			return Warn(name, detail, fix)
