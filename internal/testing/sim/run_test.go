@@ -47,6 +47,7 @@ type sim struct {
 	treeSpec
 	groups   []*group // parents first
 	sites    []*site
+	founders []*site // of the groups that grow
 	schedule []action
 
 	// mu guards the model, and all that changes in groups and sites. It is never held while something blocks.
@@ -97,7 +98,7 @@ func newSim(t *testing.T, seed uint64, dir string) *sim {
 // stop ends the run.
 func (s *sim) stop() {
 	s.cancel()
-	for _, site := range s.sites {
+	for _, site := range slices.Concat(s.founders, s.sites) {
 		site.host.PowerOff()
 	}
 	s.background.Wait()

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -55,7 +56,7 @@ func (s *sim) writeKeys() {
 	ca := filepath.Join(s.dir, "ca")
 	s.must(identity.InitCA(ca, "sim.example"))
 	s.must(identity.Issue(ca, identity.ID{User: "ci"}, identity.IssueOptions{OutDir: filepath.Join(s.dir, "ci")}))
-	for _, t := range s.sites {
+	for _, t := range slices.Concat(s.founders, s.sites) {
 		s.must(identity.Issue(ca, identity.ID{Group: t.group.path, Site: t.name},
 			identity.IssueOptions{OutDir: filepath.Join(s.dir, t.name), TTL: s.certificates}))
 	}

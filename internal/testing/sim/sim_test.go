@@ -82,7 +82,10 @@ func TestSim(t *testing.T) {
 	simulate(t, seed, repeatSeed(), func(s *sim) {
 		s.drawTree(rand.New(rand.NewPCG(seed, 1)))
 		schedule := s.drawSchedule(rand.New(rand.NewPCG(seed, 2)), *length)
+		growth := rand.New(rand.NewPCG(seed, 5))
+		s.drawGrowth(growth)
 		s.start()
+		s.loseFounders(growth)
 		s.watch()
 		s.play(schedule)
 		if r := rand.New(rand.NewPCG(seed, 3)); r.IntN(2) == 0 {

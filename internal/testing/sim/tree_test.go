@@ -59,6 +59,7 @@ type group struct {
 	parent   *group
 	children []*group
 	sites    []*site
+	founder  *site       // nil unless the group grows
 	uplink   *world.Link // Forward is the way down
 	traffic  traffic
 	// givenKeep is the subscribe.keep that headquarters sets for it.
@@ -186,7 +187,11 @@ func (g *group) frozen() bool { return g != nil && (g.freezes > 0 || g.parent.fr
 // covers reports whether a path is that of the group, or of one below it.
 func (g *group) covers(path string) bool { return strings.HasPrefix(path+"/", g.path+"/") }
 
+// addresses returns those that the groups below have in their files.
 func (g *group) addresses(port int) string {
+	if g.founder != nil {
+		return fmt.Sprintf("[%q]", g.founder.host.Addr(port))
+	}
 	var list []string
 	for _, t := range g.sites {
 		list = append(list, fmt.Sprintf("%q", t.host.Addr(port)))
@@ -204,7 +209,7 @@ func (t *site) config(dataDir string) string {
 	line("site: %s\ngroup: %s\ndataDir: %s", t.name, g.path, dataDir)
 	line("limits: {spool: %dKiB}\nsweep: {interval: 1m}\nhttp: {listen: %q}", g.spool>>10, t.host.Addr(httpPort))
 	line("raft:\n  listen: %q\n  members:", t.host.Addr(raftPort))
-	for _, member := range g.sites {
+	for _, member := range t.configuredMembers() {
 		line("    %s: %q", member.name, member.host.Addr(raftPort))
 	}
 	line("fabric:\n  listen: %q", t.host.Addr(fabricPort))
@@ -254,8 +259,11 @@ func (s *sim) start() {
 	if s.secured() {
 		s.writeKeys()
 	}
-	for _, t := range s.sites {
+	for _, t := range slices.Concat(s.founders, s.sites) {
 		t.boot()
+	}
+	for _, t := range s.founders {
+		t.grow()
 	}
 	s.stageReleases()
 	s.until("all sites are synced", s.synced)
@@ -443,5 +451,6 @@ func (s *sim) root(g *group) (root *site) {
 }
 
 func (s *sim) site(name string) *site {
-	return s.sites[slices.IndexFunc(s.sites, func(t *site) bool { return t.name == name })]
+	sites := slices.Concat(s.sites, s.founders)
+	return sites[slices.IndexFunc(sites, func(t *site) bool { return t.name == name })]
 }
