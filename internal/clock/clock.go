@@ -15,7 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 )
 
-// Tolerance is by how much two times may differ and still agree. Certificates begin that much before they are issued.
+// Tolerance is by how much two times may differ and still agree. Certificates begin at least that much too early.
 const Tolerance = 5 * time.Minute
 
 // Clock is safe for concurrent use.

@@ -24,6 +24,8 @@ import (
 	"time"
 
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
+
+	"github.com/fanout-io/fanout/internal/auth/validity"
 )
 
 // Names of the files that InitCA and Issue write.
@@ -39,8 +41,6 @@ const (
 	CATTL = 10 * 365 * 24 * time.Hour
 	// DefaultTTL is how long an issued certificate is valid, unless the authority ends earlier.
 	DefaultTTL = 365 * 24 * time.Hour
-	// backdate makes a certificate valid on machines whose clocks are slightly slow.
-	backdate = 5 * time.Minute
 )
 
 // IssueOptions are the options of Issue.
@@ -101,7 +101,7 @@ func caTemplate(td spiffeid.TrustDomain, now time.Time) (*x509.Certificate, erro
 	return &x509.Certificate{
 		SerialNumber:          serial,
 		Subject:               pkix.Name{CommonName: "fanout CA of " + td.Name()},
-		NotBefore:             now.Add(-backdate),
+		NotBefore:             validity.Start(now, now.Add(CATTL)),
 		NotAfter:              now.Add(CATTL),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		BasicConstraintsValid: true,
@@ -313,7 +313,7 @@ func signLeaf(ca *authority, c *x509.Certificate, pub crypto.PublicKey, issued, 
 	if c.SerialNumber, err = newSerial(issued); err != nil {
 		return nil, err
 	}
-	c.NotBefore, c.NotAfter = now.Add(-backdate), notAfter
+	c.NotBefore, c.NotAfter = validity.Start(now, notAfter), notAfter
 	if c.NotBefore.Before(ca.cert.NotBefore) {
 		c.NotBefore = ca.cert.NotBefore
 	}

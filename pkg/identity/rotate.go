@@ -35,6 +35,9 @@ func RotateCA(dir string) error {
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)
 	}
+	if tmpl.NotBefore.Before(old.cert.NotBefore) { // the whole chain of a certificate must be valid when that begins
+		tmpl.NotBefore = old.cert.NotBefore
+	}
 	own, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, next.Public(), next)
 	if err != nil {
 		return fmt.Errorf("rotating CA: %w", err)

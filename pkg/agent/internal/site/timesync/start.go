@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/auth/validity"
 	"github.com/fanout-io/fanout/internal/clock"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -26,8 +27,9 @@ func LastKnown(cfg *config.Config, id *identity.Source, machine time.Time) (last
 	if last.IsZero() && cfg.Headquarters() && machine.After(cert.NotBefore) && machine.Before(cert.NotAfter) {
 		return last
 	}
-	if last.Before(cert.NotBefore) {
-		return cert.NotBefore.Add(clock.Tolerance)
+	signed := validity.SignedAt(cert, identity.IssuedAt(cert))
+	if last.Before(signed.Add(-clock.Tolerance)) {
+		return signed
 	}
 	return last
 }
