@@ -296,7 +296,7 @@ func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
 			m.resyncSeen.Set(ref)
 		}
 	default:
-		return corrupt("an item of an unknown kind: was it written by a newer version?")
+		return fmt.Errorf("%w: an item of an unknown kind", ErrNewer)
 	}
 	if refusal != nil {
 		return corrupt("%v", refusal)

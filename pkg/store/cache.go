@@ -203,7 +203,11 @@ func (c *cache) attempt(fn func(*bolt.DB) error) (*bolt.DB, error) {
 	if c.db == nil {
 		return nil, fmt.Errorf("%w: %s could not be replaced", ErrDamaged, c.path)
 	}
-	return c.db, guard(func() error { return fn(c.db) })
+	err := guard(func() error { return fn(c.db) })
+	if errors.Is(err, berrors.ErrIncompatibleValue) { // a stale page has a bucket in place of a value
+		err = fmt.Errorf("%w: %w", ErrDamaged, err)
+	}
+	return c.db, err
 }
 
 // replace starts a new file, unless another caller has already done so.

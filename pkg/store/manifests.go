@@ -262,9 +262,13 @@ func (t manifestTx) addTotal(n int64) error {
 // evict removes the least recently used manifests until the rest fits.
 func (t manifestTx) evict(limit int64) error {
 	for t.total() > limit {
-		_, v := t.tx.Bucket(bucketManifestLRU).Cursor().First()
+		seq, v := t.tx.Bucket(bucketManifestLRU).Cursor().First()
 		if len(v) != len(key{}) {
 			return nil
+		}
+		// remove finds the entry by its use. If that differs, the entry would stay, and this loop would never end.
+		if use := t.tx.Bucket(bucketManifestUse).Get(v); len(use) != 16 || string(use[:8]) != string(seq) {
+			return fmt.Errorf("%w: the order of the manifests does not match their last use", ErrDamaged)
 		}
 		if err := t.remove(key(append([]byte{}, v...))); err != nil {
 			return err

@@ -6,10 +6,10 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strconv"
 	"sync"
 	"time"
 
@@ -159,8 +159,6 @@ var (
 	keyBoot = []byte("boot")
 )
 
-const formatVersion = "1"
-
 // openMeta returns the boot of the machine in which the spool was last opened.
 func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 	path := filepath.Join(s.dir, "meta.db")
@@ -180,10 +178,9 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 	case errors.Is(err, berrors.ErrTimeout):
 		return "", fmt.Errorf("%w: %s: stop the other agent, or give this one a directory of its own",
 			ErrLocked, s.dir)
-	case errors.Is(err, berrors.ErrInvalid), errors.Is(err, berrors.ErrChecksum),
-		errors.Is(err, berrors.ErrVersionMismatch):
-		return "", fmt.Errorf("%w: %s: %w; restore it, or move the store's directory away to start with an "+
-			"empty one", ErrDamaged, path, err)
+	case errors.Is(err, boltfile.ErrDamaged):
+		return "", fmt.Errorf("%w: %w; restore it, or move the store's directory away to start with an "+
+			"empty one", ErrDamaged, err)
 	case err != nil:
 		return "", diskErr(fmt.Errorf("opening %s: %w", path, err))
 	}
@@ -200,9 +197,10 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 			return err
 		}
 		st := tx.Bucket(bucketState)
-		if v := st.Get(keyFormat); v != nil && string(v) != formatVersion {
-			return fmt.Errorf("%w: %s has format %q, this program knows %q: use the program that wrote it",
-				ErrDamaged, path, v, formatVersion)
+		if format := st.Get(keyFormat); format != nil {
+			if err := checkFormat(format); err != nil {
+				return fmt.Errorf("%w: %w: use the program that wrote it", ErrDamaged, err)
+			}
 		}
 		lastBoot = string(st.Get(keyBoot))
 		if s.incarnation = cmp.Or(s.incarnation, string(st.Get(keyIncarnation))); s.incarnation == "" {
@@ -210,7 +208,7 @@ func (s *Store) openMeta(log *slog.Logger) (lastBoot string, err error) {
 			rand.Read(b[:]) // never fails: crypto/rand ends the program instead
 			s.incarnation = hex.EncodeToString(b[:])
 		}
-		if err := st.Put(keyFormat, []byte(formatVersion)); err != nil {
+		if err := st.Put(keyFormat, []byte(strconv.Itoa(formatVersion))); err != nil {
 			return err
 		}
 		return st.Put(keyIncarnation, []byte(s.incarnation))
@@ -245,31 +243,6 @@ func (s *Store) closeDBs() error {
 // Incarnation returns a random name (32 hex digits), created when the directory was first opened. So a new
 // directory has a new incarnation, unless Config.Incarnation names one.
 func (s *Store) Incarnation() string { return s.incarnation }
-
-// IncarnationIn returns the incarnation of the store in a directory, or "" if there is none. It changes nothing there.
-func IncarnationIn(dir string) (incarnation string, err error) {
-	path := filepath.Join(dir, "meta.db")
-	defer func() { // see openMeta
-		if p := recover(); p != nil {
-			err = fmt.Errorf("%w: %s: %v", ErrDamaged, path, p)
-		}
-	}()
-	db, err := bolt.Open(path, 0o600, &bolt.Options{ReadOnly: true, Timeout: lockTimeout})
-	if errors.Is(err, fs.ErrNotExist) {
-		return "", nil
-	}
-	if err != nil {
-		return "", fmt.Errorf("opening %s: %w", path, err)
-	}
-	defer db.Close()
-	err = db.View(func(tx *bolt.Tx) error {
-		if st := tx.Bucket(bucketState); st != nil {
-			incarnation = string(st.Get(keyIncarnation))
-		}
-		return nil
-	})
-	return incarnation, err
-}
 
 // Spool returns the storage of blobs.
 func (s *Store) Spool() *Spool { return s.spool }

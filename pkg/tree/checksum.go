@@ -104,8 +104,8 @@ func (n *Node) compareState(ctx context.Context) {
 
 // stopDiverged makes Run end, and New fail while the file exists.
 func (n *Node) stopDiverged(why string) {
-	why += fmt.Sprintf("; the others continue. To get their state, move 'raft' and 'store' out of %s and "+
-		"start this agent again", n.cfg.DataDir)
+	why += fmt.Sprintf("; the others continue. To get their state, stop this agent, move 'raft' and 'store' out of %s "+
+		"and start it again", n.cfg.DataDir)
 	if err := os.WriteFile(filepath.Join(n.cfg.DataDir, "raft", divergedFile), []byte(why), 0o600); err != nil {
 		n.log.Error("this member may start again with a state that differs from that of the others",
 			"error", err)

@@ -13,6 +13,8 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
+
+	"github.com/fanout-io/fanout/pkg/tree/internal/raftio"
 )
 
 // ErrInUse means that an agent uses a data directory.
@@ -22,12 +24,10 @@ var ErrInUse = errors.New("an agent uses this directory")
 // incarnation. The result is empty if there is no log. MembersIn does not change the directory.
 func MembersIn(dataDir string) (sites map[string]string, err error) {
 	dir := filepath.Join(dataDir, "raft")
-	defer func() {
-		if p := recover(); p != nil { // raft and bbolt panic on a damaged file
-			err = fmt.Errorf("reading %s: %v", dir, p)
-		}
-	}()
-	conf, err := storedConfiguration(dir)
+	var conf raft.Configuration
+	if err = raftio.Check(dir, logContent); err == nil {
+		conf, err = storedConfiguration(dir)
+	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
@@ -44,8 +44,14 @@ func MembersIn(dataDir string) (sites map[string]string, err error) {
 	return sites, nil
 }
 
-// storedConfiguration returns the last configuration of raft in its log, or else in its snapshots.
+// storedConfiguration returns the last configuration of raft in its log, or else in its snapshots. The directory
+// must have passed raftio.Check.
 func storedConfiguration(dir string) (conf raft.Configuration, err error) {
+	defer func() {
+		if p := recover(); p != nil { // raft panics if a crash has left a new file without buckets
+			err = fmt.Errorf("%v", p)
+		}
+	}()
 	log, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(dir, "raft.db"),
 		BoltOptions: &bbolt.Options{ReadOnly: true, Timeout: time.Second}})
 	if err != nil {

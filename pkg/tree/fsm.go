@@ -90,7 +90,7 @@ func (f *fsm) Apply(log *raft.Log) any {
 	if f.err != nil {
 		return f.err
 	}
-	cmd, err := catalog.DecodeCommand(log.Data)
+	cmd, err := decodeCommand(log.Data)
 	if err != nil {
 		return f.fail(fmt.Errorf("%w: raft index %d: %w", ErrBroken, log.Index, err))
 	}
@@ -146,7 +146,7 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	if errors.Is(err, catalog.ErrNewer) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		_ = f.fail(fmt.Errorf("%w: %w", ErrBroken, err)) // Run returns it
+		_ = f.fail(fmt.Errorf("%w: %w", ErrBroken, asNewer(err))) // Run returns it
 		return nil
 	}
 	if err != nil {

@@ -18,7 +18,6 @@ import (
 const (
 	// logCacheEntries is small, since an entry can have a megabyte. Members that are further behind are served from disk.
 	logCacheEntries = 4
-	snapshotsKept   = 2
 	// inFlight is the number of AppendEntries requests in flight per member. Raft pipelines them from two on,
 	// and then a deposed leader's goroutine may block forever on a response that nothing receives, so that
 	// raft can't be stopped. Waiting entries are sent together in the next request.
@@ -54,7 +53,7 @@ func (n *Node) openStores() (*raftStores, error) {
 	if err != nil {
 		return nil, fmt.Errorf("opening the raft log %s (does another agent use it?): %w", path, err)
 	}
-	snaps, err := raft.NewFileSnapshotStoreWithLogger(dir, snapshotsKept, raftio.NewLogger(n.log))
+	snaps, err := raft.NewFileSnapshotStoreWithLogger(dir, raftio.SnapshotsKept, raftio.NewLogger(n.log))
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("opening the raft snapshots in %s: %w", dir, err), bolt.Close())
 	}

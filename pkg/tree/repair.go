@@ -13,9 +13,6 @@ import (
 	"slices"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/protobuf/proto"
-
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/files/boltfile"
@@ -35,6 +32,8 @@ var ErrLogNeeded = errors.New("the group can't do without this raft log")
 type storedServers struct {
 	ID     raft.ServerID     `json:"id"`
 	Others map[string]string `json:"others,omitempty"` // the raft addresses of the other voters, by site
+	// Fabric has the fabric addresses of the other voters.
+	Fabric []string `json:"fabric,omitempty"`
 	// New is set from the first start until the member has caught up.
 	New bool `json:"new,omitempty"`
 	// Growing is set while a member of the group has no vote yet: it is new, or it replaces a log that it has lost.
@@ -57,7 +56,9 @@ func (s storedServers) canReplaceLog(cfg *Config) bool {
 func (s storedServers) mayHaveGrownToThree() bool { return s.Growing && len(s.Others) == 1 }
 
 func (s storedServers) equal(other storedServers) bool {
-	return s.ID == other.ID && s.New == other.New && s.Growing == other.Growing && maps.Equal(s.Others, other.Others)
+	sameMembers := maps.Equal(s.Others, other.Others) && slices.Equal(s.Fabric, other.Fabric)
+	sameState := s.New == other.New && s.Growing == other.Growing
+	return s.ID == other.ID && sameMembers && sameState
 }
 
 // readServers returns the zero value if the file is missing or damaged.
@@ -83,6 +84,7 @@ func (n *Node) storeServers() error {
 			}
 		}
 		now.Growing = n.isGrowing(now.Others)
+		now.Fabric = n.fabricAddressesOf(now.Others)
 	} else if was.ID == "" {
 		if _, err := os.Stat(filepath.Join(n.cfg.DataDir, "raft", "raft.db")); !errors.Is(err, fs.ErrNotExist) {
 			return nil
@@ -101,6 +103,19 @@ func (n *Node) storeServers() error {
 	}
 	return err
 }
+
+func (n *Node) fabricAddressesOf(voters map[string]string) (addrs []string) {
+	for _, m := range n.Catalog().Members() {
+		if voters[m.Site] != "" && m.FabricAddress != "" {
+			addrs = append(addrs, m.FabricAddress)
+		}
+	}
+	return addrs
+}
+
+// MemberAddressesIn returns the fabric addresses of the other members, as the member with a data directory last knew them.
+// It does not need the raft log.
+func MemberAddressesIn(dataDir string) []string { return readServers(dataDir).Fabric }
 
 // isGrowing reports whether a member waits for its vote. A site that was only announced, and has never run, does not count.
 func (n *Node) isGrowing(otherVoters map[string]string) bool {
@@ -125,10 +140,10 @@ func (n *Node) formerVoters() map[string]string {
 
 // Repair checks the raft log before New, and returns the incarnation with which the member must run. cfg.Incarnation is the
 // one that it had; "": that is lost. A damaged log is moved aside if the other members or the parent can replace it.
-// Otherwise nothing changes, and the error is ErrLogNeeded.
+// Otherwise nothing changes, and the error is ErrLogNeeded. A log of a newer version is an error too, and stays as it is.
 func Repair(cfg Config) (incarnation string, err error) {
 	dir, stored := filepath.Join(cfg.DataDir, "raft"), readServers(cfg.DataDir)
-	damage := raftio.Check(dir, func(data []byte) error { return proto.Unmarshal(data, &catalogv1.Command{}) })
+	damage := raftio.Check(dir, logContent)
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if damage == nil {
 		if damage = boltfile.CheckLastWrite(filepath.Join(dir, "raft.db")); damage != nil && !stored.canReplaceLog(&cfg) {

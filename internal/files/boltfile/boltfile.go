@@ -1,4 +1,9 @@
-// Package boltfile keeps the disk space and the resident memory of a bbolt database in proportion to its use.
+// Package boltfile checks a bbolt database before it is used, and keeps its disk space and resident memory in proportion
+// to its use.
+//
+// Only the meta pages have checksums, and a disk that loses a write leaves an older, well-formed page. So Check verifies
+// the structure of all pages before bbolt follows any of them, and then lets the owner check the content. It can't detect
+// an older page that fits its place in every respect.
 //
 // bbolt reuses free pages but never returns them, so Compact replaces the file when an agent starts. The copy is
 // synced before it is renamed, and the old file stays locked until then. After a crash the name has one of two equal
@@ -6,6 +11,7 @@
 package boltfile
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -27,10 +33,15 @@ const (
 	releaseEvery = 256
 )
 
-// Open is bolt.Open and Compact. It also returns ErrTimeout if another process has replaced the file while this one
+// Open is Check, bolt.Open and Compact. It also returns ErrTimeout if another process has replaced the file while this one
 // waited for the lock, since a lock on the old file keeps nobody out.
 func Open(path string, options *bolt.Options, log *slog.Logger) (*bolt.DB, error) {
 	before, _ := os.Stat(path)
+	if before != nil && before.Size() > 0 {
+		if err := check(path, cmp.Or(options, bolt.DefaultOptions), nil); err != nil {
+			return nil, err
+		}
+	}
 	db, err := bolt.Open(path, 0o600, options)
 	if err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -97,10 +98,11 @@ func TestCompact(t *testing.T) {
 // An agent that waits for the lock must not get it on the file that another one has just replaced.
 func TestOpen_Replaced(t *testing.T) {
 	db := filled(t, 1)
+	compact := sync.OnceValues(func() (bool, error) { return boltfile.Compact(db, quiet) })
 	_, err := boltfile.Open(db.Path(), &bolt.Options{Timeout: time.Minute,
 		OpenFile: func(name string, flag int, mode os.FileMode) (*os.File, error) {
 			old, err := os.OpenFile(name, flag, mode)
-			_, compactErr := boltfile.Compact(db, quiet)
+			_, compactErr := compact()
 			return old, errors.Join(err, compactErr)
 		}}, quiet)
 	if !errors.Is(err, berrors.ErrTimeout) {

@@ -1,11 +1,9 @@
 package boltfile
 
 import (
-	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/fnv"
+	"iter"
 	"os"
 	"runtime/debug"
 	"syscall"
@@ -18,93 +16,125 @@ import (
 var (
 	// ErrDamaged means that a file does not have what was written to it.
 	ErrDamaged = errors.New("damaged")
+	// ErrNewer means that a newer version has written a file. It must stay as it is.
+	ErrNewer = errors.New("data of a newer version")
 	// ErrLocked means that another process has a database open.
 	ErrLocked = berrors.ErrTimeout
 )
 
-// Check reads all pages of a database, and changes nothing. freelist says that the file lists its free pages. bbolt's
-// own check is of no use here: it panics in another goroutine, which ends the program.
-func Check(path string, freelist bool) error {
-	fi, err := os.Stat(path)
+// Check reads all pages of a database, and changes nothing. If they are intact, it calls content, unless that is nil or
+// nothing was ever committed. An error of content counts as ErrDamaged, unless it wraps ErrNewer.
+func Check(path string, content func(*bolt.Tx) error) error {
+	return check(path, &bolt.Options{Timeout: time.Second}, content)
+}
+
+// check uses the Timeout and the OpenFile of options.
+func check(path string, options *bolt.Options, content func(*bolt.Tx) error) (err error) {
+	damaged := func(why any) error { return fmt.Errorf("%s is %w: %v", path, ErrDamaged, why) }
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		if p := recover(); p != nil { // a bad sector in a mapped file is a memory fault
+			err = damaged(p)
+		}
+	}()
+	openFile := options.OpenFile
+	if openFile == nil {
+		openFile = os.OpenFile
+	}
+	file, err := openFile(path, os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}
-	err = errors.New("it is empty")
-	if fi.Size() > 0 {
-		err = read(path, false, func(tx *bolt.Tx) error {
-			fi, err := os.Stat(path) // an agent may have written to it until the lock was free
-			if err != nil {
-				return err
-			}
-			if tx.Size() > fi.Size() {
-				return fmt.Errorf("it has only %d of %d bytes", fi.Size(), tx.Size())
-			}
-			return walk(tx.Cursor(), new(Reads))
-		})
+	defer file.Close()
+	if fi, err := file.Stat(); err == nil && fi.Size() == 0 {
+		return damaged("it is empty")
 	}
-	if err == nil && freelist {
-		err = read(path, true, func(*bolt.Tx) error { return nil })
+	if m, intact := readMeta(file, 0); intact && m.Version > formatVersion {
+		return fmt.Errorf("%s: %w: bbolt format %d", path, ErrNewer, m.Version)
 	}
-	if err == nil || errors.Is(err, ErrLocked) || errors.As(err, new(syscall.Errno)) {
+	// With these options, bbolt only locks the file and reads the meta pages.
+	db, err := bolt.Open(path, 0o600, &bolt.Options{ReadOnly: true, Timeout: options.Timeout,
+		OpenFile: func(string, int, os.FileMode) (*os.File, error) { return file, nil }})
+	if errors.Is(err, ErrLocked) || errors.As(err, new(syscall.Errno)) {
+		return fmt.Errorf("opening %s: %w", path, err)
+	}
+	if err != nil {
+		return damaged(err)
+	}
+	defer db.Close()
+	err = db.View(func(tx *bolt.Tx) error { return checkTransaction(file, tx, content) })
+	switch {
+	case errors.Is(err, ErrNewer):
+		return fmt.Errorf("%s: %w", path, err)
+	case err != nil:
+		return damaged(err)
+	}
+	return nil
+}
+
+func checkTransaction(file *os.File, tx *bolt.Tx, content func(*bolt.Tx) error) error {
+	fi, err := file.Stat()
+	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%s is %w: %v", path, ErrDamaged, err)
+	pageSize := int64(tx.DB().Info().PageSize)
+	for i := range int64(metaPages) {
+		m, intact := readMeta(file, i*pageSize)
+		if !intact || m.TxID != uint64(tx.ID()) || int64(m.PageSize) != pageSize {
+			continue
+		}
+		if err := checkPages(file, fi.Size(), m); err != nil {
+			return err
+		}
+		isNew := m.TxID < metaPages // a crash has come before the first commit
+		if content == nil || isNew {
+			return nil
+		}
+		return content(tx)
+	}
+	return errors.New("its meta pages do not match")
+}
+
+// FlatBucket returns a bucket that must exist, and must contain no buckets.
+func FlatBucket(tx *bolt.Tx, name []byte) (*bolt.Bucket, error) {
+	b := tx.Bucket(name)
+	if b == nil {
+		return nil, fmt.Errorf("the bucket %s is missing", name)
+	}
+	for key, value := range All(b) {
+		if value == nil && b.Bucket(key) != nil {
+			return nil, fmt.Errorf("the bucket %s has a bucket in place of a value", name)
+		}
+	}
+	return b, nil
+}
+
+// All returns the keys and values of a bucket. Their pages do not stay resident.
+func All(b *bolt.Bucket) iter.Seq2[[]byte, []byte] {
+	return func(yield func(key, value []byte) bool) {
+		const bytesPerRead = 4096
+		var reads Reads
+		c, size := b.Cursor(), 0
+		for k, v := c.First(); k != nil && yield(k, v); k, v = c.Next() {
+			size += len(k) + len(v)
+			reads.Add(b.Tx(), uint32(size/bytesPerRead))
+			size %= bytesPerRead
+		}
+	}
 }
 
 // CheckLastWrite returns ErrDamaged if one of the two pages that name the last transactions is damaged. bbolt then uses
 // the other one without a word. That is right if a crash has interrupted the write, and loses a transaction otherwise.
 func CheckLastWrite(path string) error {
-	const header, pageSizeAt, sumAt = 16, 8, 56
 	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	meta := make([]byte, sumAt+8)
-	for range 2 { // the first page says where the second one is
-		if _, err := f.ReadAt(meta, header+int64(binary.NativeEndian.Uint32(meta[pageSizeAt:]))); err != nil {
-			return err
-		}
-		sum := fnv.New64a()
-		if sum.Write(meta[:sumAt]); sum.Sum64() != binary.NativeEndian.Uint64(meta[sumAt:]) {
-			return fmt.Errorf("%s is %w: its last write may be lost", path, ErrDamaged)
-		}
-	}
-	return nil
-}
-
-func read(path string, freelist bool, f func(*bolt.Tx) error) (err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("a page can't be read (%v)", p)
-		}
-	}()
-	db, err := bolt.Open(path, 0o600, &bolt.Options{ReadOnly: true, PreLoadFreelist: freelist, Timeout: time.Second})
-	if err != nil {
-		return err
-	}
-	defer db.Close()
-	return db.View(f)
-}
-
-func walk(c *bolt.Cursor, reads *Reads) error {
-	var last []byte
-	size := 0
-	for k, v := c.First(); k != nil; k, v = c.Next() {
-		if bytes.Compare(last, k) >= 0 {
-			return errors.New("its keys are out of order")
-		}
-		last, size = k, size+len(k)+len(v)
-		reads.Add(c.Bucket().Tx(), uint32(size>>12))
-		if size &= 1<<12 - 1; v != nil {
-			continue
-		}
-		if b := c.Bucket().Bucket(k); b != nil {
-			if err := walk(b.Cursor(), reads); err != nil {
-				return err
-			}
-		}
+	first, firstIntact := readMeta(f, 0)
+	_, secondIntact := readMeta(f, int64(first.PageSize))
+	if !firstIntact || !secondIntact {
+		return fmt.Errorf("%s is %w: its last write may be lost", path, ErrDamaged)
 	}
 	return nil
 }

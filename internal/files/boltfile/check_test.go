@@ -36,13 +36,13 @@ func TestCheck_EachPage(t *testing.T) {
 			}
 		})
 		whole, err := os.ReadFile(dir + "/whole")
-		if err = cmp.Or(err, Check(dir+"/whole", freelist), CheckLastWrite(dir+"/whole")); err != nil {
+		if err = cmp.Or(err, Check(dir+"/whole", nil), CheckLastWrite(dir+"/whole")); err != nil {
 			t.Fatal(err)
 		}
 		for at := 0; at < len(whole); at += pageSize {
 			path, content := filepath.Join(dir, strconv.Itoa(at)), bytes.Clone(whole)
 			clear(content[at : at+pageSize])
-			if err := cmp.Or(os.WriteFile(path, content, 0o600), Check(path, freelist), CheckLastWrite(path)); errors.Is(err, ErrDamaged) {
+			if err := cmp.Or(os.WriteFile(path, content, 0o600), Check(path, nil), CheckLastWrite(path)); errors.Is(err, ErrDamaged) {
 				continue
 			}
 			use(path, func(b *bolt.Bucket) {

@@ -13,6 +13,8 @@ import (
 	"github.com/fanout-io/fanout/internal/files/boltfile"
 )
 
+var anyContent = Content{Command: func([]byte) error { return nil }, Snapshot: func(io.Reader) error { return nil }}
+
 // There are snapshots at the indexes 10 and 20, and the log ends at 30.
 func TestCheck_Snapshots(t *testing.T) {
 	for _, c := range []struct {
@@ -48,7 +50,7 @@ func TestCheck_Snapshots(t *testing.T) {
 		for _, path := range paths {
 			must(os.Truncate(path, 0))
 		}
-		if err := Check(dir, func([]byte) error { return nil }); errors.Is(err, boltfile.ErrDamaged) != c.damaged || err != nil && !c.damaged {
+		if err := Check(dir, anyContent); errors.Is(err, boltfile.ErrDamaged) != c.damaged || err != nil && !c.damaged {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}

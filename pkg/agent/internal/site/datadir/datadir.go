@@ -1,14 +1,15 @@
 // Package datadir prepares the data directory for a start of the agent. Each database is judged alone, and moved aside if it
 // is damaged and can be had again. Nothing is remembered, so the next start completes what a crash has interrupted.
+// If any database is of a newer version, all of them stay as they are.
 package datadir
 
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"regexp"
 	"syscall"
 
 	"github.com/fanout-io/fanout/internal/files"
@@ -19,43 +20,63 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
+// validIncarnation also matches the empty one of a new store.
+var validIncarnation = regexp.MustCompile(`^\w{0,64}$`)
+
 // Repair moves damaged databases aside, and returns the incarnation for the store.
 func Repair(cfg *config.Config, log *slog.Logger) (incarnation string, err error) {
 	dir := filepath.Join(cfg.DataDir, "store")
-	meta := filepath.Join(dir, "meta.db")
-	switch err = boltfile.Check(meta, true); {
-	case err == nil:
-		incarnation, err = store.IncarnationIn(dir)
-	case errors.Is(err, fs.ErrNotExist):
-		err = nil
-	case errors.Is(err, boltfile.ErrLocked):
-		err = fmt.Errorf("%w: %s: stop the other agent, or give this one a directory of its own", store.ErrLocked, dir)
-	case errors.Is(err, boltfile.ErrDamaged):
-		damage := err
-		// The cache says what the registry has. Without meta.db, the agent would not notice that it was wiped since.
-		if err = os.RemoveAll(filepath.Join(dir, "cache.db")); err == nil {
-			err = boltfile.MoveAside(meta)
-		}
-		if err == nil {
-			log.Warn("meta.db was moved aside, and this agent compares its registry with the catalog again", "error", damage)
-		}
-	}
-	if err != nil {
-		return "", err
-	}
 	tc := setup.ConfiguredTree(cfg)
-	tc.Incarnation, tc.Logger = incarnation, log
-	return tree.Repair(tc)
+	tc.Logger = log
+	var damage error
+	switch stored, err := store.IncarnationIn(dir); {
+	case errors.Is(err, boltfile.ErrLocked):
+		return "", fmt.Errorf("%w: %s: stop the other agent, or give this one a directory of its own", store.ErrLocked, dir)
+	case errors.Is(err, store.ErrDamaged):
+		damage = err
+	case err != nil:
+		return "", err
+	case !validIncarnation.MatchString(stored):
+		damage = fmt.Errorf("%w: %.64q is not an incarnation", store.ErrDamaged, stored)
+	default:
+		tc.Incarnation = stored
+	}
+	// The store moves last, since the log may turn out to be of a newer version.
+	incarnation, err = tree.Repair(tc)
+	if err == nil && damage != nil {
+		err = MoveStoreAside(cfg.DataDir, damage, log)
+	}
+	return incarnation, err
+}
+
+// MoveStoreAside moves a damaged meta.db aside. The store must be closed.
+func MoveStoreAside(dataDir string, damage error, log *slog.Logger) error {
+	dir := filepath.Join(dataDir, "store")
+	// The cache says what the registry has. Without meta.db, the agent would not notice that it was wiped since.
+	if err := os.RemoveAll(filepath.Join(dir, "cache.db")); err != nil {
+		return err
+	}
+	if err := boltfile.MoveAside(filepath.Join(dir, "meta.db")); err != nil {
+		return err
+	}
+	log.Warn("meta.db was moved aside, and this agent compares its registry with the catalog again", "error", damage)
+	return nil
+}
+
+// Unusable reports whether an agent has ended because of data that it must neither use nor repair. A person must stop
+// the program and decide.
+func Unusable(err error) bool {
+	return errors.Is(err, boltfile.ErrNewer) || errors.Is(err, tree.ErrDiverged)
 }
 
 // probeSize is how many bytes Fault writes.
 const probeSize = 256 << 10
 
-// Fault returns the problem of the machine behind an error with which an agent has ended. It returns nil if there is none,
-// so that a retry can't fix the error.
+// Fault returns the problem of the machine or of its data behind an error with which an agent has ended. It returns nil if
+// there is none, so that the program must end.
 func Fault(dir string, err error) error {
 	switch {
-	case errors.Is(err, tree.ErrLogNeeded):
+	case Unusable(err), errors.Is(err, tree.ErrLogNeeded), errors.Is(err, tree.ErrBroken):
 		return err
 	case errors.Is(err, store.ErrLocked), errors.Is(err, syscall.EADDRINUSE):
 		return nil

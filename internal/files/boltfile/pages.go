@@ -1,0 +1,282 @@
+package boltfile
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"io"
+	"math"
+
+	bolt "go.etcd.io/bbolt"
+)
+
+// This file reads bbolt's format without bbolt. bbolt trusts every page: its cursors and its own check follow a cycle of
+// pages until memory or the stack runs out, and recover can't catch that. Here each page is visited at most once, and
+// each offset is checked before it is used.
+
+const (
+	magic, formatVersion = 0xED0CDAED, 2
+	minPageSize          = 1024
+	metaPages            = 2
+
+	// A page begins with its ID (8 bytes), its kind (2), its number of elements (2) and its overflow pages (4).
+	headerSize = 16
+	// A branch element has an offset (4), a key size (4) and a page ID (8). A leaf element has flags (4), an offset (4),
+	// a key size (4) and a value size (4). The keys and values follow the last element, without gaps.
+	elementSize = 16
+	// The value of a bucket has its root page (8) and a sequence (8). If the root is 0, its only page follows inline.
+	bucketHeaderSize = 16
+
+	branchPage, leafPage, freelistPage = 0x01, 0x02, 0x10
+	bucketFlag                         = 0x01
+	noFreelist                         = math.MaxUint64
+	// maxDepth is more than any real tree has, since each branch has at least two children.
+	maxDepth = 64
+)
+
+var native = binary.NativeEndian
+
+// meta is one of the two pages that name the last transactions.
+type meta struct {
+	Magic, Version, PageSize, Flags            uint32
+	Root, Sequence, Freelist, Pages, TxID, Sum uint64
+}
+
+// readMeta returns false unless an intact meta page is at an offset.
+func readMeta(file io.ReaderAt, offset int64) (m meta, intact bool) {
+	data := make([]byte, binary.Size(m))
+	if _, err := file.ReadAt(data, offset+headerSize); err != nil {
+		return m, false
+	}
+	_, _ = binary.Decode(data, native, &m) // data has the right size
+	sum := fnv.New64a()
+	sum.Write(data[:len(data)-8])
+	return m, m.Magic == magic && m.Sum == sum.Sum64()
+}
+
+// page is a page with its overflow pages, or an inline page.
+type page struct {
+	head    []byte // its first bytes, which usually are all
+	content *io.SectionReader
+}
+
+func (p page) kind() uint16 { return native.Uint16(p.head[8:]) }
+func (p page) count() int64 { return int64(native.Uint16(p.head[10:])) }
+
+func (p page) read(offset, size int64) ([]byte, error) {
+	if offset+size > p.content.Size() {
+		return nil, errors.New("its content exceeds its size")
+	}
+	if offset+size <= int64(len(p.head)) {
+		return p.head[offset : offset+size], nil
+	}
+	data := make([]byte, size)
+	_, err := p.content.ReadAt(data, offset)
+	return data, err
+}
+
+// element is a key of a branch or of a leaf.
+type element struct {
+	key          []byte
+	child        uint64 // in a branch
+	isBucket     bool   // in a leaf
+	valueAt, end int64
+}
+
+// element reads element i, whose key must be at keyAt.
+func (p page) element(i, keyAt int64) (e element, err error) {
+	at := headerSize + i*elementSize
+	data, err := p.read(at, elementSize)
+	if err != nil {
+		return e, err
+	}
+	field := func(n int) int64 { return int64(native.Uint32(data[4*n:])) }
+	var offset, keySize, valueSize int64
+	if p.kind() == branchPage {
+		offset, keySize = field(0), field(1)
+		e.child = native.Uint64(data[8:])
+	} else {
+		offset, keySize, valueSize = field(1), field(2), field(3)
+		e.isBucket = field(0)&bucketFlag != 0
+	}
+	e.valueAt, e.end = keyAt+keySize, keyAt+keySize+valueSize
+	if at+offset != keyAt || e.end > p.content.Size() {
+		return e, errors.New("an element is out of place")
+	}
+	if keySize == 0 || keySize > bolt.MaxKeySize {
+		return e, fmt.Errorf("a key has %d bytes", keySize)
+	}
+	e.key, err = p.read(keyAt, keySize)
+	return e, err
+}
+
+// checker checks the pages of one transaction.
+type checker struct {
+	file     io.ReaderAt
+	pageSize int64
+	claimed  []bool // by page ID
+}
+
+// bucketWalk is the state of the walk through one bucket.
+type bucketWalk struct {
+	top       bool // it may contain only buckets
+	inline    bool // it may contain no buckets
+	lastKey   []byte
+	leafDepth int // 0 until the first leaf
+}
+
+// checkPages returns an error unless bbolt can safely read and change all that a meta page refers to.
+func checkPages(file io.ReaderAt, size int64, m meta) error {
+	if m.PageSize < minPageSize {
+		return fmt.Errorf("its pages have %d bytes", m.PageSize)
+	}
+	if has := uint64(size) / uint64(m.PageSize); has < m.Pages {
+		return fmt.Errorf("it has only %d of %d pages", has, m.Pages)
+	}
+	c := &checker{file: file, pageSize: int64(m.PageSize), claimed: make([]bool, m.Pages)}
+	if err := c.checkTree(m.Root, &bucketWalk{top: true}, nil, 1); err != nil {
+		return err
+	}
+	if m.Freelist == noFreelist {
+		return nil
+	}
+	if err := c.checkFreelist(m.Freelist); err != nil {
+		return fmt.Errorf("the list of free pages: %w", err)
+	}
+	return nil
+}
+
+// claim notes the only use of a page.
+func (c *checker) claim(id uint64) error {
+	if id < metaPages || id >= uint64(len(c.claimed)) {
+		return fmt.Errorf("there is no page %d", id)
+	}
+	if c.claimed[id] {
+		return fmt.Errorf("page %d is used twice", id)
+	}
+	c.claimed[id] = true
+	return nil
+}
+
+// load claims a page with its overflow pages, and reads the first one.
+func (c *checker) load(id uint64) (page, error) {
+	if err := c.claim(id); err != nil {
+		return page{}, err
+	}
+	head, offset := make([]byte, c.pageSize), int64(id)*c.pageSize
+	if _, err := c.file.ReadAt(head, offset); err != nil {
+		return page{}, err
+	}
+	if native.Uint64(head) != id {
+		return page{}, fmt.Errorf("page %d has another ID", id)
+	}
+	overflow := uint64(native.Uint32(head[12:]))
+	for i := range overflow {
+		if err := c.claim(id + 1 + i); err != nil {
+			return page{}, err
+		}
+	}
+	return page{head, io.NewSectionReader(c.file, offset, int64(1+overflow)*c.pageSize)}, nil
+}
+
+// checkTree checks a page and all pages below it. firstKey is its key in its parent, or nil for the root of a bucket.
+func (c *checker) checkTree(id uint64, b *bucketWalk, firstKey []byte, depth int) error {
+	p, err := c.load(id)
+	if err != nil {
+		return err
+	}
+	if err := c.checkNode(p, b, firstKey, depth); err != nil {
+		return fmt.Errorf("page %d: %w", id, err)
+	}
+	return nil
+}
+
+func (c *checker) checkNode(p page, b *bucketWalk, firstKey []byte, depth int) error {
+	isLeaf, isBranch := p.kind() == leafPage, p.kind() == branchPage && !b.inline
+	if isLeaf && b.leafDepth == 0 {
+		b.leafDepth = depth
+	}
+	switch {
+	case !isLeaf && !isBranch:
+		return errors.New("it is of the wrong kind")
+	case depth > maxDepth, isLeaf && depth != b.leafDepth:
+		return errors.New("it is at the wrong depth")
+	case isBranch && p.count() < 2, firstKey != nil && p.count() == 0:
+		return errors.New("it has too few keys")
+	}
+	keyAt := headerSize + p.count()*elementSize
+	for i := range p.count() {
+		e, err := p.element(i, keyAt)
+		if err != nil {
+			return err
+		}
+		// When bbolt writes a page, it finds the page in its parent by this key.
+		if i == 0 && firstKey != nil && !bytes.Equal(e.key, firstKey) {
+			return errors.New("its first key differs from that in its parent")
+		}
+		if isBranch {
+			err = c.checkTree(e.child, b, e.key, depth+1)
+		} else {
+			err = c.checkLeafElement(p, e, b, depth)
+		}
+		if err != nil {
+			return err
+		}
+		keyAt = e.end
+	}
+	return nil
+}
+
+func (c *checker) checkLeafElement(p page, e element, b *bucketWalk, depth int) error {
+	if bytes.Compare(b.lastKey, e.key) >= 0 {
+		return errors.New("its keys are out of order")
+	}
+	b.lastKey = e.key
+	size := e.end - e.valueAt
+	switch {
+	case !e.isBucket && b.top:
+		return errors.New("it has a value in place of a bucket")
+	case !e.isBucket:
+		return nil
+	case b.inline, size < bucketHeaderSize, size > c.pageSize:
+		return errors.New("it has a malformed bucket")
+	}
+	value, err := p.read(e.valueAt, size)
+	if err != nil {
+		return err
+	}
+	if root := native.Uint64(value); root != 0 {
+		return c.checkTree(root, &bucketWalk{}, nil, depth+1)
+	}
+	inline := value[bucketHeaderSize:]
+	if len(inline) < headerSize {
+		return errors.New("it has a bucket without a page")
+	}
+	content := io.NewSectionReader(bytes.NewReader(inline), 0, int64(len(inline)))
+	return c.checkNode(page{inline, content}, &bucketWalk{inline: true}, nil, depth+1)
+}
+
+// checkFreelist claims the free pages. A stale list names pages that are in use, and bbolt would overwrite them.
+func (c *checker) checkFreelist(id uint64) error {
+	p, err := c.load(id)
+	if err != nil {
+		return err
+	}
+	if p.kind() != freelistPage {
+		return fmt.Errorf("page %d is of the wrong kind", id)
+	}
+	count, offset := uint64(p.count()), int64(headerSize)
+	if count == math.MaxUint16 { // the real count comes first
+		count, offset = native.Uint64(p.head[offset:]), offset+8
+	}
+	if count > uint64(len(c.claimed)) {
+		return fmt.Errorf("it has %d entries", count)
+	}
+	ids, err := p.read(offset, 8*int64(count))
+	for ; err == nil && len(ids) > 0; ids = ids[8:] {
+		err = c.claim(native.Uint64(ids))
+	}
+	return err
+}

@@ -1,0 +1,66 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"strconv"
+
+	bolt "go.etcd.io/bbolt"
+
+	"github.com/fanout-io/fanout/internal/files/boltfile"
+)
+
+// formatVersion is the format of meta.db. Later formats must keep their number at keyFormat, so that this version does
+// not take them for damage.
+const formatVersion = 1
+
+// IncarnationIn returns the incarnation of the store in a directory, or "" if there is none. It changes nothing there.
+// It reads all of meta.db, and returns an error if that is damaged (ErrDamaged) or of a newer version.
+func IncarnationIn(dir string) (incarnation string, err error) {
+	err = boltfile.Check(filepath.Join(dir, "meta.db"), func(tx *bolt.Tx) error {
+		if err := checkMeta(tx); err != nil {
+			return err
+		}
+		incarnation = string(tx.Bucket(bucketState).Get(keyIncarnation))
+		return nil
+	})
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return "", nil
+	case errors.Is(err, boltfile.ErrDamaged):
+		return "", fmt.Errorf("%w: %w", ErrDamaged, err)
+	}
+	return incarnation, err
+}
+
+func checkMeta(tx *bolt.Tx) error {
+	if state := tx.Bucket(bucketState); state != nil {
+		if err := checkFormat(state.Get(keyFormat)); err != nil {
+			return err
+		}
+	}
+	for _, name := range [][]byte{bucketState, bucketRefs, bucketValues} {
+		if _, err := boltfile.FlatBucket(tx, name); err != nil {
+			return err
+		}
+	}
+	for ref, value := range boltfile.All(tx.Bucket(bucketRefs)) {
+		if err := decodeRefState(string(ref), value, new(RefState)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func checkFormat(stored []byte) error {
+	format, err := strconv.Atoi(string(stored))
+	switch {
+	case err != nil, format < 1:
+		return fmt.Errorf("%.20q is not a format", stored)
+	case format > formatVersion:
+		return fmt.Errorf("%w: format %d, and this version reads up to %d", boltfile.ErrNewer, format, formatVersion)
+	}
+	return nil
+}
