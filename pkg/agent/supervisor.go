@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/standby"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/datadir"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/timesync"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -35,7 +36,8 @@ const (
 )
 
 // Supervisor runs a site on a machine that nobody looks after. It owns the clock, repairs the data directory and starts the
-// agent. While the disk does not allow that, it says why and tries again. An embedded registry serves all the time.
+// agent. While the disk does not allow that, it says why and tries again. If the data is not for this agent, as that of
+// a newer version, it says why and waits to be stopped. An embedded registry serves all the time.
 type Supervisor struct {
 	opts     Options
 	logger   *slog.Logger
@@ -156,7 +158,12 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			return err
 		}
 		t := standby.Explain(cfg, fault)
-		if before := s.problem.Swap(t); before.GetCause() != t.GetCause() || time.Since(began) > time.Minute {
+		before := s.problem.Swap(t)
+		switch {
+		case datadir.Unusable(fault):
+			s.logger.Error("the agent can't use its data, and leaves it unchanged", "reason", t.GetSummary(), "error", fault,
+				"to_do", t.GetMend())
+		case before.GetCause() != t.GetCause() || time.Since(began) > time.Minute:
 			s.logger.Error("the agent can't start, and tries again", "reason", t.GetSummary(), "error", fault, "to_do", t.GetMend())
 		}
 		if !standing {
@@ -167,13 +174,29 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			stopStandby, standing = stop, true
 		}
 		s.setServing()
+		if datadir.Unusable(fault) { // another start could come while a person has moved only half of the data
+			<-ctx.Done()
+			return nil
+		}
 		if !wait.Sleep(ctx, max(pause, min(5*took, time.Minute))) {
 			return nil
 		}
 	}
 }
 
-func (s *Supervisor) open(cfg *config.Config) (a *Agent, err error) {
+// open opens an agent. Only its parts can tell whether their values in the store are damaged, so that takes two attempts.
+func (s *Supervisor) open(cfg *config.Config) (*Agent, error) {
+	a, err := s.repairAndOpen(cfg)
+	if !errors.Is(err, naming.ErrDamagedValue) {
+		return a, err
+	}
+	if err := datadir.MoveStoreAside(cfg.DataDir, err, s.logger); err != nil {
+		return nil, err
+	}
+	return s.repairAndOpen(cfg)
+}
+
+func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
 	a = emptyAgent(cfg, s.opts)
 	a.Identity, a.embedded, a.supervised = s.identity, s.embedded, true
 	incarnation, err := datadir.Repair(cfg, s.logger)
@@ -217,7 +240,7 @@ func (s *Supervisor) parents() []string {
 func (s *Supervisor) toReport() (_ *treev1.Trouble, members []string) {
 	a := s.Agent()
 	if a == nil {
-		return s.problem.Load(), nil
+		return s.problem.Load(), tree.MemberAddressesIn(s.config.Load().DataDir)
 	}
 	err := a.Node.DiskTrouble()
 	if err == nil {

@@ -73,6 +73,8 @@ export const fixes = [
   // the disk of a site, and its load
   ["raise limits.spool of %s above the size of the blob, and restart its agent", "把 {0} 的 limits.spool 调到大于该层，并重启其 Agent"],
   ["raise limits.spool of %s, and restart its agent", "提高 {0} 的 limits.spool，并重启其 Agent"],
+  ["install the newer version, or follow the section 'Go back to an earlier version' of docs/upgrade.md", "安装较新的版本，或按 docs/upgrade.md 中“Go back to an earlier version”一节操作"],
+  ["stop the agent of %s, move 'raft' and 'store' out of its dataDir, and start it again", "停止 {0} 的 Agent，把 raft 和 store 移出其 dataDir，再启动它"],
   ["follow the section 'Damaged files' of docs/operations.md", "按 docs/operations.md 中“Damaged files”一节操作"],
   ["synchronise the clock of %s with NTP", "用 NTP 同步 {0} 的时钟"],
   ["check the date at %s: correct it if it is wrong, and run fanoutctl clock accept there if it is right", "检查 {0} 的日期：如果有误请修正；如果正确，请在该站点运行 fanoutctl clock accept"],
@@ -92,7 +94,7 @@ export const fixes = [
   ["ask again in a minute", "请一分钟后再试"],
   ["run fanoutctl tree at headquarters to see which site has a problem", "在总部运行 fanoutctl tree，查看哪个站点有问题"],
   ["run fanoutctl doctor at %s", "在 {0} 运行 fanoutctl doctor"],
-  ["the state of %s differs from that of the other members: move 'raft' and 'store' out of its dataDir, and start its agent again", "{0} 的状态与其他成员不同：把 raft 和 store 移出其 dataDir，再启动其 Agent"],
+  ["the state of %s differs from that of the other members: stop its agent, move 'raft' and 'store' out of its dataDir, and start it again", "{0} 的状态与其他成员不同：停止其 Agent，把 raft 和 store 移出其 dataDir，再启动它"],
   ["issue a new certificate for %s, and put it into the file of tls.cert there; then start its agent if it does not run", "为 {0} 签发新证书，放入该站点的 tls.cert；如果其 Agent 没有运行，再启动它"],
   ["at headquarters, run fanoutctl token create --group %s --site %s, and let the site join again with it; or undo the revocation with fanoutctl ca unrevoke site %s", "在总部运行 fanoutctl token create --group {0} --site {1}，让站点凭此令牌重新加入；或用 fanoutctl ca unrevoke site {2} 撤销吊销"],
   // what a group subscribes to, and what it gets from above

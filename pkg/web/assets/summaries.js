@@ -85,6 +85,8 @@ export const summaries = [
   ["the catalog rejects the change", "镜像目录拒绝了该变更"],
   ["the clock of %s is wrong by %s, compared with that of %s", "与 {2} 相比，{0} 的时钟偏差为 {1}"],
   ["the clock of %s differs by %s from the last time that it knew, and no other agent has confirmed it", "{0} 的时钟与上次记录的时间相差 {1}，且未经其他 Agent 确认"],
+  ["%s has data of a newer version; upgrade its agent", "{0} 存有更新版本写入的数据；请升级其 Agent"],
+  ["the state of %s differs from that of the other members", "{0} 的状态与其他成员不同"],
   ["the raft log of %s is damaged, and its group can't do without it", "{0} 的 raft 日志已损坏，且所在分组依赖该日志"],
   ["the raft log of %s can't be written, so its catalog is out of date", "{0} 的 raft 日志无法写入，因此其镜像目录已过时"],
   ["it changes in the registry or in the catalog before an attempt is complete", "每次尝试结束前，它在镜像仓库或镜像目录中又发生变化"],

@@ -1,4 +1,4 @@
-// Package standby speaks for an agent that waits for its disk: to people on its machine, and to other agents.
+// Package standby speaks for an agent that can't use its disk or its data: to people on its machine, and to other agents.
 package standby
 
 import (
@@ -20,6 +20,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/files/boltfile"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
@@ -31,10 +32,17 @@ import (
 
 // Explain returns what a problem of the machine means, and what a person does about it.
 func Explain(cfg *config.Config, err error) *treev1.Trouble {
-	if !errors.Is(err, tree.ErrLogNeeded) {
+	var t *treev1.Trouble
+	switch {
+	case errors.Is(err, boltfile.ErrNewer):
+		t = causes.NewerData(cfg.Site)
+	case errors.Is(err, tree.ErrDiverged):
+		t = causes.StateDiffers(cfg.Site)
+	case errors.Is(err, tree.ErrLogNeeded), errors.Is(err, tree.ErrBroken):
+		t = causes.LogNeeded(cfg.Site)
+	default:
 		return (&causes.Explainer{Config: cfg, Names: &naming.Names{}, Missing: causes.NewMissing()}).ExplainWithError(err)
 	}
-	t := causes.LogNeeded(cfg.Site)
 	t.Error = wording.Error(err)
 	return t
 }
@@ -60,7 +68,8 @@ func (s *Server) Start(web, socket net.Listener) (stop func()) {
 	serving.Go(func() { _ = pages.Serve(web) })
 	refuse := func() error {
 		code := codes.Unavailable
-		if causes.Exact(s.Problem()) == causes.CauseLogDamaged { // a retry can't fix it
+		switch causes.Exact(s.Problem()) {
+		case causes.CauseLogDamaged, causes.CauseNewerData, causes.CauseStateDiffers: // a retry can't fix it
 			code = codes.FailedPrecondition
 		}
 		return status.Errorf(code, "the agent of %s can't start: %s", s.Config.Site, s.reason())

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 )
@@ -75,7 +76,7 @@ func (h *History) loadBaseline() error {
 	for repo, v := range stored {
 		var e BaselineEntry
 		if err := json.Unmarshal(v, &e); err != nil {
-			return fmt.Errorf("baseline of %s in the store: %w", repo, err)
+			return fmt.Errorf("%w: the baseline of %s: %w", naming.ErrDamagedValue, repo, err)
 		}
 		b.repositories[repo] = e
 	}

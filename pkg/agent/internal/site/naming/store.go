@@ -8,6 +8,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
+// ErrDamagedValue means that a value in the store can't be decoded.
+var ErrDamagedValue = errors.New("a value in the store is damaged")
+
 // Store is the site's store with the names of the catalog. It stores everything about repositories by their names in
 // the registry, so that it stays true when registry.names changes.
 type Store struct {
@@ -57,7 +60,7 @@ func (s Store) ReadValue(key string, v any) error {
 		return err
 	}
 	if err := json.Unmarshal(b, v); err != nil {
-		return fmt.Errorf("value %q of the store: %w", key, err)
+		return fmt.Errorf("%w: %q: %w", ErrDamagedValue, key, err)
 	}
 	return nil
 }

@@ -50,6 +50,7 @@ const (
 	CauseUnsubscribed = "unsubscribed"
 	CauseNotKept      = "newer-tags-kept"
 	CauseLogDamaged   = "raft-log-damaged"
+	CauseNewerData    = "newer-data"
 	CauseExpired      = "expired"
 	causeWitness      = "witness"
 	CauseForeign      = "foreign-epoch"
@@ -76,6 +77,7 @@ var widerCauses = map[string]string{
 	"expired":                      "difference-accepted",
 	"holds-refused":                "registry-refuses",
 	"manifest-refused":             "registry-refuses",
+	"newer-data":                   "older-version",
 	"old-format":                   "content-invalid",
 	"policy-faulty":                "refused-by-catalog",
 	"raft-log-damaged":             "raft-log",

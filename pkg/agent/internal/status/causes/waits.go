@@ -328,6 +328,18 @@ func LogNeeded(site string) *treev1.Trouble {
 		"follow the section 'Damaged files' of docs/operations.md")
 }
 
+// NewerData is the problem of an agent that has found data of a newer version.
+func NewerData(site string) *treev1.Trouble {
+	return New(CauseNewerData, site+" has data of a newer version; upgrade its agent",
+		"install the newer version, or follow the section 'Go back to an earlier version' of docs/upgrade.md")
+}
+
+// StateDiffers is the problem of a member whose catalog differs from that of the others.
+func StateDiffers(site string) *treev1.Trouble {
+	return New(CauseStateDiffers, "the state of "+site+" differs from that of the other members",
+		"stop the agent of "+site+", move 'raft' and 'store' out of its dataDir, and start it again")
+}
+
 // Clock is the problem of a site that does not believe its clock.
 func Clock(site string, d *clock.Doubt) *treev1.Trouble {
 	by, sign := d.Offset.Abs().Round(time.Minute), "+"

@@ -47,7 +47,7 @@ func UnreachableSite(h *treev1.SiteHealth) *treev1.Trouble {
 	if tree.Diverged(h) {
 		t.Cause = causes.CauseStateDiffers
 		t.Mend = "the state of " + h.GetSite() + " differs from that of the other members: " +
-			"move 'raft' and 'store' out of its dataDir, and start its agent again"
+			"stop its agent, move 'raft' and 'store' out of its dataDir, and start it again"
 	}
 	return t
 }

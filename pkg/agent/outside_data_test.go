@@ -1,0 +1,258 @@
+package agent
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	bolt "go.etcd.io/bbolt"
+	"google.golang.org/protobuf/encoding/protodelim"
+	"google.golang.org/protobuf/proto"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/testing/stalepage"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+func (s *site) dataPath(name string) string { return filepath.Join(s.dir, "data", name) }
+
+// putInDatabase changes a database of a stopped agent.
+func (s *site) putInDatabase(name, bucket, key, value string) {
+	s.t.Helper()
+	db, err := bolt.Open(s.dataPath(name), 0o600, nil)
+	must(s.t, err)
+	must(s.t, db.Update(func(tx *bolt.Tx) error { return tx.Bucket([]byte(bucket)).Put([]byte(key), []byte(value)) }))
+	must(s.t, db.Close())
+}
+
+// appendToLog adds an entry to the raft log of a stopped agent.
+func (s *site) appendToLog(kind raft.LogType, data []byte) {
+	s.t.Helper()
+	log, err := raftboltdb.NewBoltStore(s.dataPath("raft/raft.db"))
+	must(s.t, err)
+	index, err := log.LastIndex()
+	var last raft.Log
+	must(s.t, errors.Join(err, log.GetLog(index, &last)))
+	must(s.t, log.StoreLog(&raft.Log{Index: index + 1, Term: last.Term, Type: kind, Data: data}))
+	must(s.t, log.Close())
+}
+
+// databaseFiles returns the content of all files in raft and store, by path.
+func (s *site) databaseFiles() map[string][]byte {
+	files := map[string][]byte{}
+	for _, dir := range []string{"raft", "store"} {
+		must(s.t, filepath.WalkDir(s.dataPath(dir), func(path string, e fs.DirEntry, err error) error {
+			if err == nil && e.Type().IsRegular() {
+				files[path], err = os.ReadFile(path)
+			}
+			return err
+		}))
+	}
+	return files
+}
+
+func TestDamage_StalePages(t *testing.T) {
+	for _, name := range []string{"raft/raft.db", "store/meta.db", "store/cache.db"} {
+		subtestInWorld(t, filepath.Base(name), func(t *testing.T) {
+			hq, city := new(disk).startPair(t)
+			var copies stalepage.History
+			for i := range 20 {
+				ref := fmt.Sprint("app/web:", i)
+				city.shows(ref, hq.push(ref, image(100, 1)))
+				synctest.Wait()
+				copies.Add(t, city.dataPath(name))
+			}
+			city.kill()
+			copies.Add(t, city.dataPath(name))
+			intact := city.databaseFiles()
+			for seed := range uint64(12) {
+				t.Log("seed", seed)
+				for path, content := range intact {
+					must(t, os.WriteFile(path, content, 0o600))
+				}
+				must(t, os.WriteFile(city.dataPath(name), copies.Draw(seed), 0o600))
+				city.start()
+				ref := fmt.Sprint("app/new:", seed)
+				city.shows(ref, hq.push(ref, image(100, 1)))
+				city.stop()
+			}
+		})
+	}
+}
+
+// bbolt finds nothing wrong with these files.
+func TestDamage_WellFormedDatabase(t *testing.T) {
+	for name, damage := range map[string]func(*site){
+		"term":          func(s *site) { s.putInDatabase("raft/raft.db", "conf", "CurrentTerm", "1") },
+		"index":         func(s *site) { s.putInDatabase("raft/raft.db", "logs", "x", "") },
+		"entry type":    func(s *site) { s.appendToLog(77, nil) },
+		"configuration": func(s *site) { s.appendToLog(raft.LogConfiguration, []byte("noise")) },
+		"format":        func(s *site) { s.putInDatabase("store/meta.db", "state", "format", "\x00") },
+		"incarnation":   func(s *site) { s.putInDatabase("store/meta.db", "state", "incarnation", "a/b") },
+		"ref":           func(s *site) { s.putInDatabase("store/meta.db", "refs", "app/web:1", "noise") },
+		"value":         func(s *site) { s.putInDatabase("store/meta.db", "values", history.DistrustKey, "noise") },
+	} {
+		subtestInWorld(t, name, func(t *testing.T) {
+			hq, city := new(disk).startPair(t)
+			city.shows("app/web:1", hq.push("app/web:1", image(100, 1)))
+			time.Sleep(10 * time.Second)
+			city.stop()
+			damage(city)
+			city.start()
+			city.shows("app/web:1", hq.push("app/web:1", image(100, 1)))
+			must(t, says(city.log.String(), "was moved aside"))
+		})
+	}
+}
+
+func TestDamage_DivergedMemberKeepsServing(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city := new(disk).startPair(t)
+		one := hq.push("app/web:1", image(100, 1))
+		city.shows("app/web:1", one)
+		city.stop()
+		must(t, os.WriteFile(city.dataPath("raft/diverged"), []byte("in records"), 0o600))
+		city.start()
+		city.notReady("differs", "move 'raft' and 'store'")
+		city.shows("app/web:1", one)
+	})
+}
+
+func (s *site) writeNewerStore() { s.putInDatabase("store/meta.db", "state", "format", "2") }
+
+func (s *site) writeNewerEntry() {
+	data, err := proto.Marshal(&catalogv1.Command{Level: catalog.FeatureLevel + 1})
+	must(s.t, err)
+	s.appendToLog(raft.LogCommand, data)
+}
+
+func (s *site) writeSnapshot(level uint32, items ...*catalogv1.SnapshotItem) {
+	snapshots, err := raft.NewFileSnapshotStore(s.dataPath("raft"), 2, io.Discard)
+	must(s.t, err)
+	sink, err := snapshots.Create(1, 1000, 9, raft.Configuration{}, 1, nil)
+	must(s.t, err)
+	header := &catalogv1.SnapshotHeader{Format: 2, Level: level, Position: &catalogv1.Position{}}
+	first := &catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Header{Header: header}}
+	for _, item := range append([]*catalogv1.SnapshotItem{first}, items...) {
+		_, err = protodelim.MarshalTo(sink, item)
+		must(s.t, err)
+	}
+	must(s.t, sink.Close())
+}
+
+func (s *site) writeNewerSnapshot() { s.writeSnapshot(catalog.FeatureLevel + 1) }
+
+const newerData, wayBack = "data of a newer version", "Go back to an earlier version"
+
+func TestNewerData_AtTheStart(t *testing.T) {
+	for name, write := range map[string]func(*site){
+		"store":                    (*site).writeNewerStore,
+		"entry":                    (*site).writeNewerEntry,
+		"snapshot":                 (*site).writeNewerSnapshot,
+		"item of a snapshot":       func(s *site) { s.writeSnapshot(catalog.FeatureLevel, &catalogv1.SnapshotItem{}) },
+		"store, unreadable log":    func(s *site) { s.writeNewerStore(); s.damage("raft/raft.db", "zeros") },
+		"snapshot, unreadable log": func(s *site) { s.writeNewerSnapshot(); s.damage("raft/raft.db", "zeros") },
+		"entry, unreadable store":  func(s *site) { s.writeNewerEntry(); s.damage("store/meta.db", "zeros") },
+		"entry, unreadable entry":  func(s *site) { s.appendToLog(77, nil); s.writeNewerEntry() },
+	} {
+		subtestInWorld(t, name, func(t *testing.T) {
+			hq, city := new(disk).startPair(t)
+			one := hq.push("app/web:1", image(100, 1))
+			city.shows("app/web:1", one)
+			time.Sleep(10 * time.Second)
+			city.stop()
+			write(city)
+			before := city.databaseFiles()
+			city.start()
+
+			city.notReady(newerData, wayBack)
+			hq.treeSays("c", "unreachable", newerData)
+			eventually(t, "doctor says what to do", func() error {
+				stream, err := city.admin.Doctor(t.Context(), &adminv1.DoctorRequest{})
+				if err != nil {
+					return err
+				}
+				resp, err := stream.Recv()
+				return errors.Join(err, says(resp.String(), newerData, wayBack))
+			})
+			time.Sleep(time.Minute)
+			city.shows("app/web:1", one)
+			if n := strings.Count(city.log.String(), wayBack); n != 1 {
+				t.Errorf("the log says %d times what to do", n)
+			}
+			city.stop()
+			if !maps.EqualFunc(before, city.databaseFiles(), bytes.Equal) {
+				t.Error("the agent has changed its files")
+			}
+		})
+	}
+}
+
+func TestNewerData_NoGarbageCollection(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq := start(t, spec{name: "hq", group: "hq", supervised: true, keys: ", gc: {interval: 1h, grace: 1h}"})["hq"]
+		img := image(100, 1)
+		hq.pushByDigest("app/untagged", img)
+		hq.stop()
+		hq.writeNewerEntry()
+		longAgo := time.Now().Add(-30 * oneDay)
+		must(t, filepath.WalkDir(hq.dataPath("registry"), func(path string, _ fs.DirEntry, err error) error {
+			return errors.Join(err, os.Chtimes(path, longAgo, longAgo))
+		}))
+		hq.start()
+		time.Sleep(3 * time.Hour)
+		must(t, says(hq.log.String(), "garbage is collected later", errNoAgent.Error()))
+		_, err := os.Stat(hq.stored(blobFile(registry.DigestOf(img.Blobs[0]))))
+		must(t, err)
+	})
+}
+
+// Headquarters has no parent, so its member reports to the other members.
+func TestNewerData_AtAMemberOfHeadquarters(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, new(disk).specs("hq", "hq-a", "hq-b", "hq-c")...)
+		time.Sleep(10 * time.Second)
+		sites["hq-c"].stop()
+		sites["hq-c"].writeNewerEntry()
+		sites["hq-c"].start()
+		sites["hq-a"].treeSays("hq-c", "unreachable", newerData)
+	})
+}
+
+// The newer entry arrives from the leader. That has no supervisor, so it starts with the entry in its log.
+func TestNewerData_FromTheGroup(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"},
+			spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd", supervised: true})
+		hq, leader, member := sites["hq"], sites["gd-a"], sites["gd-b"]
+		one := hq.push("app/web:1", image(100, 1))
+		hq.quiet("app/web:1", one)
+		time.Sleep(10 * time.Second)
+		leader.kill()
+		member.kill()
+		for range 10 { // the longer log wins the election
+			leader.writeNewerEntry()
+		}
+		member.start()
+		leader.start()
+		defer leader.kill()
+		member.notReady(newerData, wayBack)
+		member.shows("app/web:1", one)
+		hq.treeSays("gd-b", "unreachable", newerData)
+	})
+}
