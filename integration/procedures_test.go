@@ -49,7 +49,7 @@ func (o *operated) commands(heading string) (lines []string) {
 	_, text, _ := strings.Cut(o.manual, "# "+heading+"\n")
 	text, _, _ = strings.Cut(text, "\n#")
 	text = strings.NewReplacer("/backup", o.home, "/etc/fanout", o.path("hq-a", "etc")).Replace(text)
-	return regexp.MustCompile(`(?m)^ *(fanoutctl|tar) .*`).FindAllString(text, -1)
+	return regexp.MustCompile(`(?m)^ *(fanoutctl|tar|mkdir|mv) .*`).FindAllString(text, -1)
 }
 
 func (o *operated) try(site, line string) (string, error) {
