@@ -12,16 +12,16 @@ import (
 	"time"
 )
 
-// hooks sends webhooks in order, each one once: to Config.HookURL, and as the projects say.
+// hooks sends webhooks, each one once: to Config.HookURL, and as the projects say. Each receiver gets them in order, and
+// one that is down delays no other.
 type hooks struct {
 	cfg    Config
 	ctx    context.Context
 	cancel context.CancelFunc
-	queue  chan *hook
 	wg     sync.WaitGroup
 
 	mu       sync.Mutex
-	running  bool
+	queues   map[string]chan *hook   // by address
 	policies map[string][]HookPolicy // by project
 }
 
@@ -33,7 +33,7 @@ type hook struct {
 }
 
 func newHooks(cfg Config) *hooks {
-	h := &hooks{cfg: cfg, queue: make(chan *hook, 4096), policies: map[string][]HookPolicy{}}
+	h := &hooks{cfg: cfg, queues: map[string]chan *hook{}, policies: map[string][]HookPolicy{}}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h
 }
@@ -43,7 +43,19 @@ func (h *hooks) stop() {
 	h.wg.Wait()
 }
 
-func (h *hooks) run() {
+// queueFor returns the queue of a receiver, and starts its sender.
+func (h *hooks) queueFor(address string) chan<- *hook {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.queues[address] == nil {
+		queue := make(chan *hook, 4096)
+		h.queues[address] = queue
+		h.wg.Go(func() { h.run(queue) })
+	}
+	return h.queues[address]
+}
+
+func (h *hooks) run(queue <-chan *hook) {
 	client := &http.Client{Timeout: 5 * time.Second, Transport: h.cfg.HookTransport}
 	if client.Transport == nil {
 		client.Transport = &http.Transport{}
@@ -53,7 +65,7 @@ func (h *hooks) run() {
 		select {
 		case <-h.ctx.Done():
 			return
-		case next := <-h.queue:
+		case next := <-queue:
 			req, err := http.NewRequestWithContext(h.ctx, http.MethodPost, next.to.Address, bytes.NewReader(next.body))
 			if err != nil {
 				continue
@@ -80,7 +92,7 @@ func (h *hooks) send(kind, repo, tag, digest string) {
 		}
 		next.body = body
 		select {
-		case h.queue <- &next:
+		case h.queueFor(next.to.Address) <- &next:
 		default:
 		}
 	}
@@ -100,10 +112,6 @@ func (h *hooks) targets(kind, repo string) (out []hook) {
 				out = append(out, hook{to: t, cloud: t.PayloadFormat == "CloudEvents"})
 			}
 		}
-	}
-	if len(out) > 0 && !h.running {
-		h.running = true
-		h.wg.Go(h.run)
 	}
 	return out
 }
