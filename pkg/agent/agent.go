@@ -52,6 +52,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
@@ -148,6 +149,7 @@ type Agent struct {
 	transfer         *transfer.Server
 	download, upload *rate.Limiter
 	history          *history.History
+	sharing          *sharing.Detector
 	overview         *overview.Overview
 	deliverer        *deliver.Deliverer
 	publisher        *publish.Publisher

@@ -167,7 +167,7 @@ func testRootAway(t *testing.T) {
 func TestSharedStorage_Takeover(t *testing.T) { inWorld(t, testSharedStorageTakeover) }
 
 func testSharedStorageTakeover(t *testing.T) {
-	keys := sharing(t)
+	keys := sharedDirectory(t)
 	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", keys: keys},
 		spec{name: "gd-b", group: "hq/gd", keys: keys}, spec{name: "gd-w", group: "hq/gd", extra: witness})
 	hq, one, other := all["hq-a"], all["gd-a"], all["gd-b"]

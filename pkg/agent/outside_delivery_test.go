@@ -146,8 +146,8 @@ func testMemberWithAnotherFileIsDegraded(t *testing.T) {
 	})
 }
 
-// sharing returns the configuration keys of embedded registries that share a directory.
-func sharing(t *testing.T) string { return fmt.Sprintf(", shared: nas, data: %q", t.TempDir()) }
+// sharedDirectory returns the configuration keys of embedded registries that share a directory.
+func sharedDirectory(t *testing.T) string { return fmt.Sprintf(", shared: nas, data: %q", t.TempDir()) }
 
 // received returns how many bytes of blobs sites have got from others.
 func received(sites ...*site) (n float64) {
@@ -164,7 +164,7 @@ func received(sites ...*site) (n float64) {
 func TestStaged_OtherRegistries(t *testing.T) { inWorld(t, testStagedOtherRegistries) }
 
 func testStagedOtherRegistries(t *testing.T) {
-	keys := sharing(t)
+	keys := sharedDirectory(t)
 	sites := start(t, spec{name: "hq-a", group: "hq"},
 		spec{name: "gd-a", group: "hq/gd", keys: keys}, spec{name: "gd-b", group: "hq/gd", keys: keys}, spec{name: "gd-w", group: "hq/gd", extra: witness},
 		spec{name: "hn-a", group: "hq/hn", own: true})
@@ -212,7 +212,7 @@ func testStagedOtherRegistries(t *testing.T) {
 func TestSharedStorage_Headquarters(t *testing.T) { inWorld(t, testSharedStorageHeadquarters) }
 
 func testSharedStorageHeadquarters(t *testing.T) {
-	keys := sharing(t)
+	keys := sharedDirectory(t)
 	const often = "sweep: {interval: 1s}\n"
 	sites := start(t, spec{name: "hq-a", group: "hq", keys: keys, extra: often}, spec{name: "hq-b", group: "hq", keys: keys, extra: often},
 		spec{name: "hq-w", group: "hq", extra: witness}, spec{name: "gd-a", group: "hq/gd"})

@@ -22,6 +22,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/holds"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/report"
@@ -107,9 +108,16 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 }
 
 func (a *Agent) buildHistory() (err error) {
+	a.sharing, err = sharing.Open(sharing.Deps{
+		Config: a.Config, Node: a.member, Router: a.router, Registry: a.registry, Checks: a.Checks, Store: a.Store,
+		Desired: a.desired, Logger: a.Logger,
+	})
+	if err != nil {
+		return err
+	}
 	a.history, err = history.Open(history.Deps{
 		Config: a.Config, Env: a.env, Registry: a.registry, Store: a.Store, Desired: a.desired, Refs: a.refs, Watch: a.Node.Watch,
-		NoteMissing: a.explainer.NoteMissing, Report: a.report, Events: a.Events, Logger: a.Logger,
+		NoteMissing: a.explainer.NoteMissing, Lost: a.sharing.Forget, Report: a.report, Events: a.Events, Logger: a.Logger,
 	})
 	a.overview = overview.New(overview.Deps{
 		Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,
@@ -125,7 +133,7 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 		Config: a.Config, Env: a.env, Registry: a.registry, Store: a.Store, Desired: a.desired, Refs: a.refs, Node: a.Node,
 		Source: source.Chain{a.content, a.sites}, Queue: a.queue, MergeInput: a.history.MergeInput,
 		Has: a.content.HasAll, AskProgress: a.overview.ProgressOf, Heavy: a.content.Heavy, Underway: underway, Deltas: a.deltas,
-		Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
+		CheckSharing: a.sharing.CheckAfter, Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 		Dates: &holds.Dates{
 			Config: a.Config, Env: a.env, Registry: a.registry, Content: a.content, Desired: a.desired, Refs: a.refs,
 			Due: queue.NewQueue(), Logger: a.Logger,
@@ -154,8 +162,7 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 func (a *Agent) buildKeeper() {
 	a.monitor = &keeper.Monitor{
 		Ping: a.Registry.Ping, CheckMarker: a.history.CheckMarker, Recheck: wait.NewNotifier(), Address: a.explainer.Address,
-		Back:   func() { a.refs.Rejoin(); a.queue.Hurry(); a.queue.Wake(queue.Registry); a.history.Stale.Set() },
-		Checks: a.Checks, Env: a.env, Report: a.report, Events: a.Events, Logger: a.Logger,
+		Back: a.registryIsBack, Checks: a.Checks, Env: a.env, Report: a.report, Events: a.Events, Logger: a.Logger,
 	}
 	a.missing = &keeper.Missing{Registry: a.registry, Desired: a.desired, Refs: a.refs, Explainer: a.explainer, Queue: a.queue}
 	a.webhooks = &keeper.Webhooks{Config: a.Config, Registry: a.registry, Secret: a.webhookSecret, Logger: a.Logger}
@@ -165,7 +172,7 @@ func (a *Agent) buildKeeper() {
 	}
 	a.keeper = &keeper.Keeper{
 		Config: a.Config, Env: a.env, Desired: a.desired, Refs: a.refs, Queue: a.queue, Checks: a.Checks, Node: a.Node,
-		Registry: a.registry, Content: a.content, History: a.history, Announced: a.publisher.Announced,
+		Registry: a.registry, Content: a.content, History: a.history, Sharing: a.sharing, Announced: a.publisher.Announced,
 		Deliverer: a.deliverer, Publisher: a.publisher, RepairHolds: a.auditor.RepairHolds,
 		Failed: reporter.Failed, ExplainDrift: a.explainer.ExplainDrift, Events: a.Events, Logger: a.Logger,
 	}
@@ -184,6 +191,15 @@ func (a *Agent) buildKeeper() {
 			Queue: a.queue, Explainer: a.explainer, Events: a.Events, Logger: a.Logger,
 		},
 	})
+}
+
+// registryIsBack resumes the work after an outage, in which the registry may have changed in any way.
+func (a *Agent) registryIsBack() {
+	a.sharing.Forget()
+	a.refs.Rejoin()
+	a.queue.Hurry()
+	a.queue.Wake(queue.Registry)
+	a.history.Stale.Set()
 }
 
 // buildReports creates the parts that say how this site is.

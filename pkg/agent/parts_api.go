@@ -43,7 +43,7 @@ func (a *Agent) buildAdmin() (err error) {
 		Config: a.Config, File: a.opts.Configuration, Env: a.env, Identity: a.Identity, Login: a.Login, Node: a.member,
 		Peers: a.Peers, Issuer: authority, Router: a.router, Overview: a.overview, Desired: a.desired, Refs: a.refs,
 		Explainer: a.explainer, Faults: a.faults, Fetcher: a.sites.Fetcher, Spool: a.Store.Spool(),
-		Registry: a.registry, Checks: a.Checks, Webhooks: a.webhooks, Publisher: a.publisher,
+		Registry: a.registry, Checks: a.Checks, Sharing: a.sharing, Webhooks: a.webhooks, Publisher: a.publisher,
 		Missing: a.missing, Existing: &a.history.Existing, ImageSaving: a.deltas.ImageSaving,
 	}
 	a.expiry = &expiry.Collector{
@@ -109,7 +109,7 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 				Base: base, Planner: planner, Releases: releases, Tracer: a.spans(),
 			},
 			SiteHandlers: &admin.SiteHandlers{
-				Base: base, AgentVersion: a.Version, Auditor: a.auditor, Checks: a.doctor, Expiry: a.expiry,
+				Base: base, AgentVersion: a.Version, Auditor: a.auditor, Checks: a.doctor, Expiry: a.expiry, Sharing: a.sharing,
 			},
 			StatusHandlers: &admin.StatusHandlers{
 				Base: base, Desired: a.desired, Content: a.content, Fetcher: a.sites.Fetcher, Diagnosis: why,

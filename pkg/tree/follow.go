@@ -78,14 +78,16 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 	wg.Go(func() { h.watch(n.cfg.Timeouts.silence()) })
 	wg.Go(func() { n.watchLeader(h, r, site) })
 	wg.Go(func() {
-		member := n.member()
+		var announced *catalogv1.Member
 		var sent *treev1.Checksums
 		n.sendOwnHealth(h.ctx, n.cfg.Timeouts.Settle, func(u *treev1.HealthUpdate) error {
-			req := &treev1.FollowRequest{Member: member, Health: u}
+			req := &treev1.FollowRequest{Health: u}
+			if member := n.member(); !proto.Equal(member, announced) {
+				req.Member, announced = member, member
+			}
 			if sums := n.checksums.Load(); sums != sent {
 				req.Checksums, sent = sums, sums
 			}
-			member = nil
 			return stream.Send(req)
 		})
 	})
@@ -198,6 +200,7 @@ func (l *leadership) serveFollower(h *liveStream, stream grpc.BidiStreamingServe
 			l.mu.Lock()
 			f.member = next
 			l.mu.Unlock()
+			l.wake.Notify()
 		}
 		if sums := req.GetChecksums(); sums != nil {
 			l.mu.Lock()

@@ -132,6 +132,7 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 	if !entry.GetRemoved() {
 		gone := &catalogv1.Member{Site: site, RaftAddress: entry.GetRaftAddress(),
 			FabricAddress: entry.GetFabricAddress(), RegistryType: entry.GetRegistryType(), Removed: true}
+		gone.Shared = entry.GetShared() // its records still came from that storage
 		if i >= 0 {
 			_, gone.Incarnation = splitID(conf[i].ID)
 			gone.RaftAddress = string(conf[i].Address)

@@ -67,7 +67,7 @@ func (n *Node) Roster() Roster {
 	r.Root, _ = n.rootSite()
 	r.RootAddr = n.rootAddr()
 	r.IsCarrier = r.Carrier == n.cfg.Site
-	r.Sharing, r.Senders = sharing(told, n.cfg.Shared), told.GetSenders()
+	r.Sharing, r.Senders = sharing(told, n.sharedName()), told.GetSenders()
 	return r
 }
 
@@ -78,6 +78,25 @@ func (n *Node) currentRoster() *treev1.Roster {
 		return l.roster.Load()
 	}
 	return n.lastRoster.Load()
+}
+
+// SetShared replaces Config.Shared, and tells the group.
+func (n *Node) SetShared(name string) {
+	if name == n.sharedName() {
+		return
+	}
+	n.shared.Store(&name)
+	n.own.Changed.Notify() // a follower sends the name with its health
+	if l := n.leadership.Load(); l != nil {
+		l.wake.Notify()
+	}
+}
+
+func (n *Node) sharedName() string {
+	if name := n.shared.Load(); name != nil {
+		return *name
+	}
+	return n.cfg.Shared
 }
 
 func sharing(told *treev1.Roster, shared string) (set []Peer) {
@@ -229,7 +248,7 @@ func (n *Node) member() *catalogv1.Member {
 	return &catalogv1.Member{
 		Site: n.cfg.Site, Incarnation: n.cfg.Incarnation, RaftAddress: n.cfg.RaftAdvertise,
 		FabricAddress: n.cfg.FabricAdvertise, RegistryType: n.cfg.RegistryType,
-		Shared: n.cfg.Shared, Level: n.level, RegistryUrls: n.cfg.RegistryURLs,
+		Shared: n.sharedName(), Level: n.level, RegistryUrls: n.cfg.RegistryURLs,
 	}
 }
 

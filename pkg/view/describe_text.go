@@ -93,6 +93,9 @@ func (d Describe) writeGroup(b *described) {
 	b.line("Root", cmp.Or(g.Root, "unknown"))
 	b.line("Term", nonzero(g.Term))
 	b.line("Carrier", g.Carrier)
+	for _, members := range g.sharedRegistries() {
+		b.line("Shared registry", members)
+	}
 	switch {
 	case g.Parent != "":
 		attached := "Attached to"
@@ -163,6 +166,21 @@ func (d Describe) writeSettings(b *described) {
 	if rows != nil {
 		b.part("Settings", table(b.s, []string{"KEY", "VALUE", "FROM"}, rows))
 	}
+}
+
+// sharedRegistries names the members of each registry that several of them use.
+func (g Group) sharedRegistries() (lines []string) {
+	for _, m := range g.Members {
+		if m.SharesRegistryWith == "" {
+			continue
+		}
+		sites := append(strings.Split(m.SharesRegistryWith, ", "), m.Site)
+		slices.Sort(sites)
+		if line := strings.Join(sites, ", "); !slices.Contains(lines, line) {
+			lines = append(lines, line)
+		}
+	}
+	return lines
 }
 
 func voteText(voter bool) string {
@@ -244,6 +262,7 @@ func (d Describe) writeSite(b *described) {
 		registry = strings.TrimSpace(registry + " (" + m.RegistryType + ")")
 	}
 	b.line("Registry", registry)
+	b.line("Shared with", m.SharesRegistryWith)
 	b.line("Platforms", m.Platforms)
 	for _, x := range d.Servers {
 		b.line("Vote", voteText(x.Voter))

@@ -112,6 +112,8 @@ type Member struct {
 	// Platforms are those that the site's registry receives of each index, such as "linux/amd64,
 	// linux/arm64"; empty means all.
 	Platforms string `json:"platforms,omitempty"`
+	// SharesRegistryWith are the other members that use the same registry, such as "hq-b, hq-c".
+	SharesRegistryWith string `json:"sharesRegistryWith,omitempty"`
 	// RegistryOpen means that everybody who reaches the site's registry can push and delete images.
 	RegistryOpen bool `json:"registryOpen,omitempty"`
 	// RegistryOpenSince is since when that is known; absent if it is not known.
@@ -431,12 +433,13 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 				Cause: m.GetTrouble().GetCause(), ExactCause: m.GetTrouble().GetExactCause(),
 				Mend: m.GetTrouble().GetMend(), Error: m.GetTrouble().GetError(),
 				Platforms: strings.Join(m.GetPlatforms(), ", "), RegistryOpen: m.GetRegistryOpen(),
-				RegistryOpenSince: moment(m.GetRegistryOpenSince()),
-				Faults:            strings.Join(m.GetFaults(), "\n"),
-				ExistingSince:     moment(m.GetExistingSince()),
-				Since:             moment(m.GetSince()),
-				CertificateRenews: m.GetCertificateRenews(),
-				AcceptedMissing:   m.GetAcceptedMissing(), AcceptedChanged: m.GetAcceptedChanged(),
+				SharesRegistryWith: strings.Join(m.GetSharesRegistryWith(), ", "),
+				RegistryOpenSince:  moment(m.GetRegistryOpenSince()),
+				Faults:             strings.Join(m.GetFaults(), "\n"),
+				ExistingSince:      moment(m.GetExistingSince()),
+				Since:              moment(m.GetSince()),
+				CertificateRenews:  m.GetCertificateRenews(),
+				AcceptedMissing:    m.GetAcceptedMissing(), AcceptedChanged: m.GetAcceptedChanged(),
 				Mode: modeOf(m), TakenOver: strings.Join(m.GetShadow().GetTakenOver(), ", "),
 			})
 		}

@@ -70,6 +70,14 @@ var mutants = []mutant{
 		sim:  "TestTwoRepositoriesWithOneName", simSays: "has overwritten",
 	},
 	{
+		guarantee: "no newer push is overwritten: take one Harbor for three",
+		file:      "pkg/agent/internal/site/sharing/probe.go",
+		old:       "registry.MarkerRepository, req.GetDigest())",
+		broken:    "registry.ScratchRepository, req.GetDigest())",
+		pkg:       "./pkg/agent", test: "TestOneHarbor_OverwritesNoPush",
+		says: "has written app/web:",
+	},
+	{
 		guarantee: "content is what its digest says: skip the check",
 		file:      "pkg/store/ingest.go",
 		old:       "	if digests.Sum(e.hash) == e.digest() {\n		return nil\n	}\n	if e.resumed",

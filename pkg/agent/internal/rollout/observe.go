@@ -72,7 +72,8 @@ func NewObserver(
 		other[g] = v.Other != nil && v.Other(g)
 	}
 	for _, h := range v.Sites {
-		if h.GetRegistryType() != "none" && isListed(o.groups[h.GetGroup()], h.GetSite()) {
+		speaksForRegistry := h.GetRegistryType() != "none" && status.StandIn(h, v.Sites) == nil
+		if speaksForRegistry && isListed(o.groups[h.GetGroup()], h.GetSite()) {
 			o.sites[h.GetGroup()] = append(o.sites[h.GetGroup()], h)
 		}
 	}

@@ -19,7 +19,7 @@ func ConfiguredTree(c *config.Config) tree.Config {
 		Site: c.Site, Group: c.Group, DataDir: c.DataDir, PeersDir: peersDir(c),
 		RaftListen: c.Raft.Listen, RaftAdvertise: c.Raft.Advertise, Members: c.Raft.Members,
 		FabricAdvertise: c.Fabric.Advertise, Parents: c.Fabric.Parents, FallbackParents: c.Fabric.FallbackParents,
-		RegistryType: c.Registry.Type, Shared: desired.SharedStorage(c), Settings: desired.Settings(c),
+		RegistryType: c.Registry.Type, Settings: desired.Settings(c),
 	}
 }
 

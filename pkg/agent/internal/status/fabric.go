@@ -76,6 +76,7 @@ func (f Fabric) alone(r Report, record *catalogv1.Record) Verdict {
 	}
 	freeze, _ := catalog.FrozenBy(f.Freezes(path), record, f.Now)
 	g.Frozen, r.Lapsed = freeze != nil, snap.Lapsed(ref, r.Site.GetSite())
+	r.Pending = f.withDelivererProblem(r.Pending, ref)
 	return Of(record, g, r)
 }
 

@@ -252,7 +252,7 @@ func withShortTexts(m proto.Message) proto.Message {
 		trouble, texts = m.GetTrouble(), append(texts, &m.Reason)
 	case *treev1.SiteHealth:
 		trouble, texts = m.GetTrouble(), append(texts, &m.Reason, &m.WebhookRefusal)
-		m.RegistryNames, m.Platforms, m.Down = nil, nil, nil // only displayed
+		m.RegistryNames, m.Platforms, m.SharesRegistryWith, m.Down = nil, nil, nil, nil // only displayed
 		if len(m.Faults) > 0 {
 			m.Faults = m.Faults[:1]
 			texts = append(texts, &m.Faults[0])

@@ -310,6 +310,9 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 		if len(h.GetPlatforms()) > maxNames || !message.ValidText(h.GetPlatforms()...) {
 			h.Platforms = nil
 		}
+		if len(h.GetSharesRegistryWith()) > maxNames || !message.ValidText(h.GetSharesRegistryWith()...) {
+			h.SharesRegistryWith = nil
+		}
 		if h == nil || h.GetSite() == "" || !message.ValidText(h.GetSite(), h.GetGroup(), h.GetState(),
 			h.GetRegistryType(), h.GetFabricAddress(), h.GetVersion(), h.GetIncarnation(), h.GetRegistry()) {
 			return message.Errorf("health of site %.80q", h.GetSite())
@@ -336,7 +339,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 		if len(p.GetReason()) > message.MaxReason { // see above
 			p.Reason = message.Shorten(p.GetReason())
 		}
-		if t := p.GetTrouble(); !message.ValidText(t.GetCause(), t.GetExactCause(), t.GetCode(),
+		if t := p.GetTrouble(); !message.ValidText(t.GetCause(), t.GetExactCause(), t.GetCode(), t.GetDeliverer(),
 			p.GetBlob().GetDigest(), p.GetBlob().GetSource()) {
 			return message.Errorf("problem of %s:%s at site %.80q", p.GetRepository(), p.GetTag(), p.GetSite())
 		}

@@ -40,6 +40,7 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	out := &treev1.Unpublished{}
+	var covered []string // the sites whose registry another member reads
 	for name, e := range t.sites {
 		if e.gone || e.msg.(*treev1.SiteHealth).GetGroup() != group {
 			continue
@@ -56,6 +57,8 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 		case h.GetCompared() != nil:
 			out.Unread = append(out.Unread, &treev1.UnreadRegistry{
 				Site: name, Since: h.GetCompared(), Polled: true})
+		default:
+			covered = append(covered, h.GetSharesRegistryWith()...)
 		}
 		for _, e := range t.pending[name] {
 			if e.gone {
@@ -66,6 +69,7 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 			}
 		}
 	}
+	out.Unread = slices.DeleteFunc(out.Unread, func(r *treev1.UnreadRegistry) bool { return slices.Contains(covered, r.GetSite()) })
 	slices.SortFunc(out.Unread, func(x, y *treev1.UnreadRegistry) int {
 		return strings.Compare(x.GetSite(), y.GetSite())
 	})

@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/expiry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 )
 
@@ -24,6 +25,7 @@ type SiteHandlers struct {
 	Auditor      *audit.Auditor
 	Checks       *diagnose.Doctor
 	Expiry       *expiry.Collector
+	Sharing      *sharing.Detector
 }
 
 // Doctor implements adminv1.AdminServiceServer. It needs no root, since it is needed most while there is none.

@@ -463,7 +463,7 @@ func (s *PublishHandlers) publishProgress(rec *catalogv1.Record, w *adminv1.Wher
 	if out.GetCopiesWanted() < want {
 		note := fmt.Sprintf("publish.copies is %d, but headquarters has %s that can have it", want,
 			phrase.Count(len(copies), "registry", "registries"))
-		if s.Config.Registry.Shared != "" {
+		if s.Desired.Shared() {
 			note += ", those that share a storage counted once"
 		}
 		notes = append(notes, note)

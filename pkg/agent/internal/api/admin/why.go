@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	verdicts "github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -115,6 +116,7 @@ func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor s
 		view = s.Node.Health(ref)
 	}
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.New(s.Env.Now())}
+	sh = cmp.Or(verdicts.StandIn(sh, view.Sites), sh)
 	groups := s.Diagnosis.Route(view, sh.GetGroup())
 	resp.Hops, resp.Notes = s.hops(ctx, view, groups, sh, ref, record, actor)
 	s.addTransfer(resp.Hops)
@@ -171,6 +173,9 @@ func (s *StatusHandlers) hops(
 			reported(0)
 			hops[len(hops)-1].Away = wording.Of(err)
 			return hops, nil
+		}
+		if p := s.Overview.Fabric(view).DelivererProblem(hop.GetTrouble(), ref); p != nil { // only the root has that report
+			hop.Reason, hop.Trouble, hop.NextAttempt = p.GetReason(), p.GetTrouble(), p.GetNextAttempt()
 		}
 		g := groups[0]
 		hop.DetachedSince, hop.Parent = g.GetDetachedSince(), g.GetParent()

@@ -122,7 +122,7 @@ func (dr *Deliverer) fetchTarget(ctx context.Context, worker catalog.Ref, record
 // the others find it there.
 func (dr *Deliverer) checkTurnToHold(ctx context.Context, wanted *catalogv1.Record) error {
 	digest := wanted.GetTarget().GetDigest()
-	if dr.Config.Registry.Shared == "" || dr.Has(ctx, wanted.GetRepository(), digest) ||
+	if !dr.Desired.Shared() || dr.Has(ctx, wanted.GetRepository(), digest) ||
 		dr.Desired.MayHoldPrivately() && dr.Has(ctx, registry.HeldRepository, digest) {
 		return nil
 	}

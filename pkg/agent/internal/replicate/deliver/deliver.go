@@ -42,11 +42,13 @@ type Deliverer struct {
 	// Has reports whether the registry has everything under a manifest. Only a shared storage needs it.
 	Has func(ctx context.Context, repo, digest string) bool
 	// AskProgress returns the state of a ref at another member, or "". Only a shared storage needs it.
-	AskProgress func(ctx context.Context, ref catalog.Ref, site string) string
-	Deltas      Deltas       // may be nil
-	Heavy       source.Heavy // bounds the large manifests in memory
-	Underway    *Underway
-	Dates       *holds.Dates
+	AskProgress func(ctx context.Context, ref catalog.Ref, site string) (progress string, delivered bool)
+	// CheckSharing finds out again which members share the storage, unless that was done after a time.
+	CheckSharing func(ctx context.Context, after time.Time)
+	Deltas       Deltas       // may be nil
+	Heavy        source.Heavy // bounds the large manifests in memory
+	Underway     *Underway
+	Dates        *holds.Dates
 
 	Counts *telemetry.Counts
 	Events *telemetry.Events

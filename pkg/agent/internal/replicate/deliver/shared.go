@@ -2,6 +2,7 @@ package deliver
 
 import (
 	"context"
+	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -11,9 +12,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
+// doubtEvery is the least time between two probes that waiting refs cause.
+const doubtEvery = 20 * time.Second
+
 // CheckTurn returns a *refs.Wait if another member should deliver a record to the shared storage.
 func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) error {
-	if dr.Config.Registry.Shared == "" {
+	if !dr.Desired.Shared() {
 		return nil
 	}
 	set, ref := dr.Node.Roster().Sharing, catalog.RefOf(wanted)
@@ -21,7 +25,14 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 		return nil
 	}
 	first := set[0].Site
-	if dr.Refs.LeavesTo(ref, wanted.GetRevision(), first, func() string { return dr.AskProgress(ctx, ref, first) }) {
+	progress := func() string {
+		text, delivered := dr.AskProgress(ctx, ref, first)
+		if delivered { // but not to this registry, so one of the two may have been replaced
+			dr.CheckSharing(ctx, time.Now().Add(-doubtEvery))
+		}
+		return text
+	}
+	if dr.Refs.LeavesTo(ref, wanted.GetRevision(), first, progress) {
 		cause := causes.SharedStorage(first)
 		return &refs.Wait{For: queue.Member, Reason: cause.GetSummary(), Cause: cause}
 	}

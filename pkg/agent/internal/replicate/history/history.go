@@ -37,6 +37,7 @@ type Deps struct {
 	Watch func() (changed <-chan struct{}, stop func())
 	// NoteMissing is told of a push that failed, since a person may have to create its repository.
 	NoteMissing func(repo string, err error)
+	Lost        func()        // called when the registry was wiped or restored
 	Report      wait.Notifier // set when the site has something new to report
 	Events      *telemetry.Events
 	Logger      *slog.Logger

@@ -162,6 +162,7 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 		return false, err
 	}
 	h.Refs.ForgetAhead()
+	h.Lost()
 	h.Events.Warning("RegistryLost", "", what+"; delivering all images of the catalog again")
 	h.Logger.Warn("the registry has lost images", "reason", what)
 	h.Refs.Written.Set()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -25,12 +26,25 @@ func (k *Keeper) reconcileTag(ctx context.Context, ref catalog.Ref, why queue.Ca
 	if err != nil {
 		return k.leaveUnread(f, err)
 	}
+	k.checkSharing(ctx, f, observed)
 	k.gather(f, observed)
 	k.Announced.NoteShown(f.key, observed, f.since)
 	if err := k.checkServed(ctx, f, refusal); err != nil {
 		return err
 	}
 	return k.decideAndAct(ctx, f)
+}
+
+// checkSharing makes sure that it is known which members use this registry. The meaning of a tag depends on that.
+func (k *Keeper) checkSharing(ctx context.Context, f *facts, observed string) {
+	k.Sharing.Check(ctx)
+
+	// If another member has published a push to this registry, and the tag is as it was before, somebody has pushed the
+	// older image again. Or this agent now talks to a copy of the registry, and must not publish that image.
+	unchanged := observed != "" && observed == f.state.Base && observed != catalog.TagDigest(f.wanted)
+	if unchanged && k.Desired.SharesWith(f.wanted.GetOrigin()) {
+		k.Sharing.CheckAfter(ctx, time.Now())
+	}
 }
 
 // decideAndAct takes the next step for a ref.

@@ -70,7 +70,7 @@ func (k *Keeper) gather(f *facts, observed string) {
 		LacksPlatforms: !f.state.HasPlatforms(f.wanted, k.Desired.Platforms),
 		Incomplete:     k.Refs.IsIncomplete(f.ref, observed),
 
-		Shared:            k.Config.Registry.Shared != "",
+		Shared:            k.Desired.Shared(),
 		DisputedFor:       k.Refs.DisputedFor(f.ref, observed),
 		NotificationDelay: history.NotificationDelay, DeletionTime: DeletionTime, RecordDelay: recordDelay,
 	}

@@ -88,6 +88,12 @@ type Publisher interface {
 	ForgetLost(ctx context.Context, ref catalog.Ref, unlisted []*catalogv1.Descriptor) (int, error)
 }
 
+// Sharing finds out which members use this registry, too. *sharing.Detector implements it.
+type Sharing interface {
+	Check(context.Context)
+	CheckAfter(context.Context, time.Time)
+}
+
 // Announcements are the changes that the registry has reported and does not show yet.
 type Announcements interface {
 	Get(queue.Key) (publish.Announcement, bool)
@@ -107,6 +113,7 @@ type Keeper struct {
 	Registry  Registry
 	Content   *source.Local
 	History   History
+	Sharing   Sharing
 	Announced Announcements
 	Deliverer Deliverer
 	Publisher Publisher

@@ -62,7 +62,7 @@ func withSite(t *testing.T, test func(*testing.T, *site)) {
 		s.must(err)
 		s.keeper = &Keeper{
 			Config: s.Config, Env: env.Real(), Desired: s.Desired, Refs: s.Refs, Queue: s.Queue, Events: s.Events,
-			Checks: local.NewChecks(), Registry: s, History: s, Announced: s, Deliverer: s, Publisher: s, Logger: s.Logger,
+			Checks: local.NewChecks(), Registry: s, History: s, Sharing: s, Announced: s, Deliverer: s, Publisher: s, Logger: s.Logger,
 			RepairHolds: func(context.Context, catalog.Ref) error { return s.did("holds") },
 			Failed:      func(_ queue.Key, _ refs.Failure, wait time.Duration) { s.waits = append(s.waits, wait) },
 		}
@@ -77,6 +77,9 @@ func withSite(t *testing.T, test func(*testing.T, *site)) {
 		test(t, s)
 	})
 }
+
+func (s *site) Check(context.Context)                 {}
+func (s *site) CheckAfter(context.Context, time.Time) {}
 
 func (s *site) must(err error) {
 	s.t.Helper()

@@ -149,7 +149,7 @@ func (r *Reconciler) SeeTag(ctx context.Context, ref catalog.Ref, read func() (s
 	if !isDateTag(ref.Tag) {
 		start := hold{repo: ref.Repository, digest: "sha256:" + strings.TrimPrefix(ref.Tag, registry.HoldPrefix)}
 		noted, err := r.Registry.Store.HasValues(start.unknownKey())
-		if err != nil || noted || r.Registry.HasHoldTag(ref) || r.Config.Registry.Shared != "" || !r.inCatalog(ref.Repository) {
+		if err != nil || noted || r.Registry.HasHoldTag(ref) || r.Desired.Shared() || !r.inCatalog(ref.Repository) {
 			return err
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -63,15 +64,55 @@ func (pl *Planner) inCatalog(x promotable) bool {
 	return x.digest != "" && (rec.GetTarget().GetDigest() == x.digest || slices.Contains(rec.GetHistory(), x.digest))
 }
 
-// withRegistries returns the members at which somebody may have pushed. One that was added and has never run has no
-// known registry.
-func (pl *Planner) withRegistries() (sites []string) {
+// registries returns the registries at which somebody may have pushed, each as the members that use it. A member that was
+// added and has never run has no known registry.
+func (pl *Planner) registries() (registries [][]string) {
+	index := map[string]int{} // by storage
 	for _, m := range pl.Node.Catalog().Members() {
-		if m.GetIncarnation() != "" && m.GetRegistryType() != "none" {
-			sites = append(sites, m.GetSite())
+		if m.GetIncarnation() == "" || m.GetRegistryType() == "none" {
+			continue
+		}
+		storage := pl.Desired.Storage(m.GetSite())
+		if _, known := index[storage]; !known {
+			index[storage] = len(registries)
+			registries = append(registries, nil)
+		}
+		registries[index[storage]] = append(registries[index[storage]], m.GetSite())
+	}
+	return registries
+}
+
+// look is what a member has answered about a ref in its registry.
+type look struct {
+	site   string
+	answer *adminv1.PublishResponse
+	err    error
+}
+
+// lookAtAny asks the members of one registry at the same time, and returns the first answer, so that a member that is down
+// delays nothing. A refusal counts only if no member has a better answer: a new member may take a push for an old tag.
+func (pl *Planner) lookAtAny(ctx context.Context, sites []string, ref catalog.Ref, actor string) (best look) {
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	looks := make(chan look, len(sites))
+	for _, site := range sites {
+		asking.Go(func() {
+			answer, err := pl.Look(ctx, site, ref, actor)
+			looks <- look{site, answer, err}
+		})
+	}
+	for range sites {
+		l := <-looks
+		if l.err == nil && l.answer.GetFound() != FoundKept {
+			return l
+		}
+		if best.answer == nil {
+			best = l
 		}
 	}
-	return sites
+	return best
 }
 
 // newest asks the registries of headquarters for pushes of some refs that the catalog doesn't have yet, and publishes
@@ -81,18 +122,17 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 	news map[catalog.Ref]*newPush, warnings []string, err error,
 ) {
 	type question struct {
-		of     promotable
-		site   string
-		answer *adminv1.PublishResponse
-		err    error
+		of    promotable
+		sites []string
+		look
 	}
 	var questions []*question
 	for _, p := range refs {
 		if pl.inCatalog(p) {
 			continue
 		}
-		for _, site := range pl.withRegistries() {
-			questions = append(questions, &question{of: p, site: site})
+		for _, sites := range pl.registries() {
+			questions = append(questions, &question{of: p, sites: sites})
 		}
 	}
 	lctx, cancel := context.WithTimeout(ctx, lookTimeout)
@@ -101,7 +141,7 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 	g.SetLimit(looksAtOnce)
 	for _, q := range questions {
 		g.Go(func() error {
-			q.answer, q.err = pl.Look(lctx, q.site, q.of.ref, actor)
+			q.look = pl.lookAtAny(lctx, q.sites, q.of.ref, actor)
 			return nil
 		})
 	}

@@ -3,6 +3,7 @@ package promotion
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -135,10 +136,15 @@ func (pl *Planner) unknown(ctx context.Context) (added, unread []string) {
 
 // pushed returns those refs that registries of headquarters show, and why pushes may be missing.
 func (pl *Planner) pushed(ctx context.Context, refs []catalog.Ref, user string) (found []catalog.Ref, missed string) {
-	return askAll(ctx, pl.withRegistries(), refs, func(ctx context.Context, site string, ref catalog.Ref) (bool, error) {
-		answer, err := pl.Look(ctx, site, ref, user)
-		return answer.GetFound() != FoundNothing, err
-	})
+	users := map[string][]string{} // of each registry, by the first of them
+	for _, sites := range pl.registries() {
+		users[sites[0]] = sites
+	}
+	shows := func(ctx context.Context, first string, ref catalog.Ref) (bool, error) {
+		l := pl.lookAtAny(ctx, users[first], ref, user)
+		return l.answer.GetFound() != FoundNothing, l.err
+	}
+	return askAll(ctx, slices.Sorted(maps.Keys(users)), refs, shows)
 }
 
 // askAll returns those refs that some member shows, and which member could not be asked about all. Time is the only bound,

@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	verdicts "github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -61,7 +62,7 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 	takeovers, watching := catalog.Takeovers(snap.Access()), map[string]string{}
 	for _, h := range view.Sites {
 		wave, in := waves[h.GetGroup()]
-		if !in || h.GetRegistryType() == "none" {
+		if !in || h.GetRegistryType() == "none" || verdicts.StandIn(h, view.Sites) != nil {
 			continue
 		}
 		site := &adminv1.PreflightSite{

@@ -8,49 +8,97 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
+// layoutMark separates the two parts of a StorageName.
+const layoutMark = ", own "
+
+// Sharing is what a site knows of the members that use its registry, or the same storage. Package sharing finds it out.
+type Sharing struct {
+	// Name is the StorageName of this site. Members with the same name in the catalog share with it.
+	Name string
+	// Probed says of some members whether they share. It is newer than their names.
+	Probed map[string]bool
+}
+
+// SetSharing replaces what this site knows of the members that share its storage.
+func (v *View) SetSharing(s Sharing) { v.sharing.Store(&s) }
+
+func (v *View) currentSharing() Sharing {
+	if s := v.sharing.Load(); s != nil {
+		return *s
+	}
+	return Sharing{Name: StorageName(v.config, v.config.Registry.Shared)}
+}
+
+// Shared reports whether other members of the group may change this site's storage.
+func (v *View) Shared() bool { return v.currentSharing().Name != "" || len(v.SharingMembers()) > 0 }
+
 // SharesWith reports whether another site of this group has its registry over the same storage.
 func (v *View) SharesWith(site string) bool {
-	return v.config.Registry.Shared != "" && site != v.config.Site &&
-		v.Catalog().Member(site).GetShared() == SharedStorage(v.config)
+	s := v.currentSharing()
+	if shares, probed := s.Probed[site]; probed {
+		return shares
+	}
+	return s.Name != "" && site != v.config.Site && v.Catalog().Member(site).GetShared() == s.Name
+}
+
+// SharingMembers returns the other members that share this site's storage.
+func (v *View) SharingMembers() (sites []string) {
+	for _, m := range v.Catalog().Members() {
+		if v.SharesWith(m.GetSite()) {
+			sites = append(sites, m.GetSite())
+		}
+	}
+	return sites
 }
 
 // Storage returns a name for the storage of a site's registry. Sites that share a storage have the same.
 func (v *View) Storage(site string) string {
-	shared := v.Catalog().Member(site).GetShared()
-	if site == v.config.Site {
-		shared = SharedStorage(v.config)
+	name := v.Catalog().Member(site).GetShared()
+	if site == v.config.Site || v.SharesWith(site) {
+		site, name = v.config.Site, v.currentSharing().Name
 	}
-	if shared != "" {
-		return "shared " + shared
+	if name != "" {
+		return "shared " + name
 	}
 	return "site " + site
 }
 
-// SharedStorage returns registry.shared as other members see it. Members with other registry.names or
-// subscribe.platforms get another value, so they do not share: they would not find what this one puts, or
-// would miss a part of it.
-func SharedStorage(c *config.Config) string {
-	r, wants := c.Registry, c.Subscribe.Platforms
-	if r.Shared == "" || r.Names == "" && len(wants) == 0 {
-		return r.Shared
-	}
-	h := fnv.New32a()
-	_, _ = fmt.Fprintf(h, "%s%q", r.Names, wants)
-	return fmt.Sprintf("%s, own %08x", r.Shared, h.Sum32())
-}
-
-// SharesDifferently reports whether another member has the same registry.shared with other registry.names or
-// subscribe.platforms.
+// SharesDifferently reports whether another member uses the same storage with another Layout.
 func (v *View) SharesDifferently() bool {
-	r := v.config.Registry
-	if r.Shared == "" {
+	own := v.currentSharing().Name
+	if own == "" {
 		return false
 	}
 	for _, m := range v.Catalog().Members() {
-		word, _, _ := strings.Cut(m.GetShared(), ", own ")
-		if m.GetSite() != v.config.Site && word == r.Shared && m.GetShared() != SharedStorage(v.config) {
+		sameStorage := StorageWord(m.GetShared()) == StorageWord(own)
+		if m.GetSite() != v.config.Site && sameStorage && m.GetShared() != own {
 			return true
 		}
 	}
 	return false
+}
+
+// Layout returns a checksum of registry.names and subscribe.platforms; it is empty if neither is set. Members with
+// different layouts do not share: one would not find what the other puts, or would miss a part of it.
+func Layout(c *config.Config) string {
+	if c.Registry.Names == "" && len(c.Subscribe.Platforms) == 0 {
+		return ""
+	}
+	h := fnv.New32a()
+	_, _ = fmt.Fprintf(h, "%s%q", c.Registry.Names, c.Subscribe.Platforms)
+	return fmt.Sprintf("%08x", h.Sum32())
+}
+
+// StorageName returns the name of a site's storage as other members see it: a word, such as registry.shared, and the Layout.
+func StorageName(c *config.Config, word string) string {
+	if word == "" || Layout(c) == "" {
+		return word
+	}
+	return word + layoutMark + Layout(c)
+}
+
+// StorageWord returns a StorageName without its Layout.
+func StorageWord(name string) string {
+	word, _, _ := strings.Cut(name, layoutMark)
+	return word
 }

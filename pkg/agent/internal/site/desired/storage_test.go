@@ -10,7 +10,7 @@ import (
 func TestSharedStorage(t *testing.T) {
 	t.Parallel()
 	of := func(shared string, names config.Renames, platforms ...string) string {
-		return SharedStorage(&config.Config{Registry: config.Registry{Shared: shared, Names: names}, Subscribe: config.Subscribe{Platforms: platforms}})
+		return StorageName(&config.Config{Registry: config.Registry{Names: names}, Subscribe: config.Subscribe{Platforms: platforms}}, shared)
 	}
 	if got := of("nas", ""); got != "nas" {
 		t.Errorf("without other settings it is %q: earlier versions know it as nas", got)

@@ -33,6 +33,7 @@ type View struct {
 	config     *config.Config
 	settings   *catalogv1.GroupSettings // of config
 	shadow     shadow
+	sharing    atomic.Pointer[Sharing]
 	missed     atomic.Pointer[map[catalog.Ref]*catalogv1.Record]
 	currents   byRepository[Current]
 	naming     byRepository[map[string][]*catalogv1.Record]

@@ -6,7 +6,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// Several members of a group may have registries over the same storage (registry.shared). For each ref one of
+// Several members of a group may have registries over the same storage (package sharing). For each ref one of
 // them delivers, and the others stand by.
 
 // takeOverAfter is how long the others wait while the member that delivers a ref makes no progress.

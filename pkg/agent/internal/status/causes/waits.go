@@ -259,7 +259,9 @@ func MovesTogether() *treev1.Trouble {
 
 // SharedStorage explains why a site leaves a delivery to another one.
 func SharedStorage(deliverer string) *treev1.Trouble {
-	return New(causeShared, deliverer+" delivers to the storage that this site shares with it", "")
+	t := New(causeShared, deliverer+" delivers to the storage that this site shares with it", "")
+	t.Deliverer = deliverer
+	return t
 }
 
 // Witness explains why nothing is delivered to a witness.

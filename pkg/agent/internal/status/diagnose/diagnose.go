@@ -30,6 +30,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
@@ -72,6 +73,7 @@ type Doctor struct {
 
 	Registry  *local.Registry // nil at a witness
 	Checks    *local.Checks
+	Sharing   *sharing.Detector
 	Publisher *publish.Publisher
 	Missing   *keeper.Missing
 	Existing  *history.Existing
@@ -159,6 +161,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	}
 	if d.Registry != nil {
 		checks = append(checks, d.CheckRights(ctx)...)
+		checks = append(checks, d.checkSharing()...)
 		checks = append(checks, d.CheckMissing(ctx)...)
 		checks = append(checks, d.checkTagRules(ctx)...)
 		checks = append(append(checks, d.checkPulls()...), d.checkRescans(ctx)...)

@@ -21,7 +21,7 @@ import (
 // Settings returns checksums of these settings, by key: they may contain secrets.
 func (d *Doctor) Settings() map[string]string {
 	out := map[string]string{}
-	for key, value := range leaderSettings(d.Config) {
+	for key, value := range leaderSettings(d.Config, d.Desired.Shared()) {
 		out[key] = checksum(value)
 	}
 	for key, value := range registrySettings(d.Config) {
@@ -64,10 +64,10 @@ func registrySettings(c *config.Config) map[string]string {
 }
 
 // leaderSettings returns the settings of a member that should be equal at all of them.
-func leaderSettings(c *config.Config) map[string][]string {
+func leaderSettings(c *config.Config, sharesStorage bool) map[string][]string {
 	out := map[string][]string{"oidc": {c.OIDC.Issuer, c.OIDC.ClientID, c.OIDC.UsernameClaim, c.OIDC.TeamsClaim},
 		"trust.records": {c.Trust.Records}}
-	if c.Registry.Shared != "" {
+	if sharesStorage {
 		out["holds.staged"] = []string{c.Holds.Staged}
 	}
 	if !c.Headquarters() {

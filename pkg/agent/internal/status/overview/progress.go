@@ -17,7 +17,7 @@ const progressTimeout = 5 * time.Second
 
 // ProgressOf asks the root for the progress of another member with a ref. The text differs whenever there was progress;
 // it is empty if the member failed or is unreachable, or if the root can't be asked.
-func (o *Overview) ProgressOf(ctx context.Context, ref catalog.Ref, site string) string {
+func (o *Overview) ProgressOf(ctx context.Context, ref catalog.Ref, site string) (progress string, delivered bool) {
 	roster := o.Node.Roster()
 	if roster.IsRoot {
 		rec, _ := o.Desired.Record(ref)
@@ -28,20 +28,21 @@ func (o *Overview) ProgressOf(ctx context.Context, ref catalog.Ref, site string)
 	stream, err := o.Router.Member(ctx, roster.RootAddr).Where(peers.Forward(ctx),
 		&adminv1.WhereRequest{Ref: ref.String(), Reported: true})
 	if err != nil {
-		return ""
+		return "", false
 	}
 	w, err := stream.Recv()
 	if err != nil {
-		return ""
+		return "", false
 	}
 	return progressIn(w, site)
 }
 
-func progressIn(w *adminv1.WhereResponse, site string) string {
+func progressIn(w *adminv1.WhereResponse, site string) (progress string, delivered bool) {
 	for _, s := range w.GetSites() {
 		if s.GetSite() == site && states.Of(s) != states.Failed {
-			return fmt.Sprintf("%s %s %d %d", s.GetState(), s.GetDigest(), s.GetBytesLeft(), w.GetRevision())
+			progress = fmt.Sprintf("%s %s %d %d", s.GetState(), s.GetDigest(), s.GetBytesLeft(), w.GetRevision())
+			return progress, states.Of(s) == states.Delivered
 		}
 	}
-	return ""
+	return "", false
 }

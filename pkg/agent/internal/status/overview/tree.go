@@ -127,7 +127,7 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		Version: h.GetVersion(),
 		Disk:    h.GetDisk(), RegistryDisk: h.GetRegistryDisk(), CertificateExpires: h.GetCertificateExpires(),
 		ExistingImages: h.GetExistingImages(), ExistingSince: h.GetExistingSince(),
-		Platforms: h.GetPlatforms(), RegistryOpen: h.GetRegistryOpen(),
+		Platforms: h.GetPlatforms(), RegistryOpen: h.GetRegistryOpen(), SharesRegistryWith: h.GetSharesRegistryWith(),
 		CertificateRenews: h.GetCertificateRenews(), Shadow: h.GetShadow(),
 		AcceptedMissing: h.GetAcceptedMissing(), AcceptedChanged: h.GetAcceptedChanged(),
 		Since: h.GetStateSince(), RegistryNames: h.GetRegistryNames(), RegistryOpenSince: h.GetRegistryOpenSince(),

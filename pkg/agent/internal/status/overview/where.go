@@ -1,6 +1,7 @@
 package overview
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
@@ -66,9 +67,12 @@ func newestRelease(rec *catalogv1.Record) string {
 func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv1.Record) (refs []*adminv1.SiteRef) {
 	again := o.Again(rec)
 	for _, h := range view.Sites {
-		if h.GetRegistryType() != "none" {
-			refs = append(refs, o.siteRef(view, h, ref, rec, again))
+		if h.GetRegistryType() == "none" {
+			continue
 		}
+		s := o.siteRef(view, cmp.Or(status.StandIn(h, view.Sites), h), ref, rec, again)
+		s.Site = h.GetSite()
+		refs = append(refs, s)
 	}
 	return refs
 }

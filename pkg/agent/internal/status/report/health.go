@@ -210,8 +210,8 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 		FabricAddress: r.Config.Fabric.Advertise, Version: r.Version, Incarnation: r.Incarnation,
 		Starting: starting, RegistryOpen: r.Config.OpenRegistry(), RegistryOpenSince: wording.Timestamp(r.OpenSince),
 		ExistingImages: uint64(r.Existing.Images.Load()), ExistingSince: wording.Timestamp(r.Existing.Since()),
-		Platforms: strings.Fields(r.Desired.Platforms.String()),
-		Compared:  wording.Timestamp(r.Publisher.PolledAt()), Shadow: r.Desired.Shadow(),
+		Platforms: strings.Fields(r.Desired.Platforms.String()), SharesRegistryWith: r.Desired.SharingMembers(),
+		Compared: wording.Timestamp(r.Publisher.PolledAt()), Shadow: r.Desired.Shadow(),
 	}
 	if state.Err != nil {
 		h.RegistryFailingSince = wording.Timestamp(state.Since)

@@ -1,0 +1,137 @@
+package sharing
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+const (
+	// probeTimeout bounds a whole probe.
+	probeTimeout = 30 * time.Second
+	// askTimeout bounds the question to a member, whose registry may be slow.
+	askTimeout = 10 * time.Second
+	// absentTimeout takes its place for a member that the leader has no contact with, and that is probably down.
+	absentTimeout = 2 * time.Second
+)
+
+// probe asks some members, and notes a finding about each. It fails only if this member's own registry does.
+// The caller holds d.probing.
+func (d *Detector) probe(ctx context.Context, members []*catalogv1.Member) error {
+	if len(members) == 0 {
+		return nil
+	}
+	findings, err := d.writeAndAsk(ctx, members)
+	d.mu.Lock()
+	d.writeErr = err
+	d.mu.Unlock()
+	if err != nil {
+		d.Logger.Debug("the registry was not compared with those of the other members", "error", err)
+		return err
+	}
+	for i, f := range findings {
+		d.note(members[i].GetSite(), f)
+	}
+	d.updateName()
+	return nil
+}
+
+func (d *Detector) writeAndAsk(ctx context.Context, members []*catalogv1.Member) ([]finding, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	blob := local.InMemory("fanout probe " + rand.Text())
+	digest := registry.DigestOf(blob)
+	if err := d.Registry.EnsureRepository(ctx, registry.MarkerRepository); err != nil {
+		return nil, err
+	}
+	if _, err := d.Registry.PushBlob(ctx, registry.MarkerRepository, digest, blob); err != nil {
+		return nil, err
+	}
+
+	findings := make([]finding, len(members))
+	var asking sync.WaitGroup
+	for i, m := range members {
+		asking.Go(func() { findings[i] = d.ask(ctx, m, digest) })
+	}
+	asking.Wait()
+
+	// A garbage collection may have removed the blob. Then it says nothing that the others lack it.
+	_, err := d.Registry.StatBlob(ctx, registry.MarkerRepository, digest)
+	return findings, err
+}
+
+func (d *Detector) ask(ctx context.Context, m *catalogv1.Member, digest string) finding {
+	timeout := absentTimeout
+	if d.isConnected(m) {
+		timeout = askTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	req := &adminv1.ProbeRegistryRequest{Digest: digest, Member: d.self()}
+	resp, err := d.Router.Member(ctx, m.GetFabricAddress()).ProbeRegistry(peers.Forward(ctx), req)
+	if err != nil {
+		d.Logger.Debug("a member did not say whether it shares this registry", "member", m.GetSite(), "error", err)
+		return finding{}
+	}
+	if resp.GetMember().GetSite() != m.GetSite() { // another member has its address by now
+		return finding{}
+	}
+	return finding{member: resp.GetMember(), same: resp.GetFound()}
+}
+
+// Answer answers the probe of another member. If the registry has the blob, this member learns that before the caller does.
+// So it knows when the caller publishes its first push.
+func (d *Detector) Answer(ctx context.Context, req *adminv1.ProbeRegistryRequest) (*adminv1.ProbeRegistryResponse, error) {
+	site := req.GetMember().GetSite()
+	if site == "" || !digests.Valid(req.GetDigest()) {
+		return nil, status.Error(codes.InvalidArgument, "a probe needs a member and a digest")
+	}
+	resp := &adminv1.ProbeRegistryResponse{Member: d.self()}
+	if d.Registry == nil {
+		return resp, nil
+	}
+	ctx, answered := d.Checks.WhileAnswering(ctx)
+	_, err := d.Registry.StatBlob(ctx, registry.MarkerRepository, req.GetDigest())
+	answered()
+	switch {
+	case err == nil:
+		resp.Found = true
+		d.note(site, finding{member: req.GetMember(), same: true})
+		d.updateName()
+	case errors.Is(err, registry.ErrNotFound):
+		d.doubt(site)
+	default:
+		return nil, status.Error(codes.Unavailable, wording.Error(err))
+	}
+	return resp, nil
+}
+
+// doubt makes this member probe one that seemed to share its registry, and whose blob is missing here. The lack alone
+// is no finding, since only the writer knows whether the blob still exists.
+func (d *Detector) doubt(site string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.findings[site].same {
+		delete(d.findings, site)
+		d.announce()
+	}
+}
+
+func (d *Detector) self() *adminv1.RegistryUser {
+	return &adminv1.RegistryUser{Site: d.Config.Site, Shared: d.Config.Registry.Shared, Layout: desired.Layout(d.Config)}
+}

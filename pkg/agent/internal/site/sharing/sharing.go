@@ -1,0 +1,246 @@
+// Package sharing finds out which members of a group use the same registry. Members that don't know it take each push for
+// several, and write older images over newer ones.
+//
+// Addresses prove nothing, so a member probes: it writes a random blob that no manifest names, and asks the others whether
+// their registries have it. No backup has that blob, and no replication copies it. Both ends learn the result, the finding.
+//
+// Findings are in memory. What lasts is the name of the storage, which takes the place of registry.shared. Each member
+// derives its name from its findings (name.go), stores it, and announces it to the group, whose catalog keeps it. Members
+// without a finding about each other share if their names are equal. So a restart or a partition changes nothing, and a new
+// member also learns about one that is down.
+//
+// A member probes when it starts, when it learns of a new member, and when its registry may have been replaced. Its workers
+// wait for that probe, but not for the later ones that follow if a member has not answered.
+package sharing
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/tree"
+)
+
+const (
+	// nameKey is the key in the store of the name that this member has found.
+	nameKey = "shared-storage"
+	// pollEvery is how often Run looks for something to do. That costs no request.
+	pollEvery = time.Second
+	// maxWritePause bounds the pause after the registry has refused the blob.
+	maxWritePause = time.Minute
+	// maxAskPause bounds the pause after a member has not answered. It is long because each probe leaves a blob, and
+	// because that member probes by itself when it is upgraded or its registry is back.
+	maxAskPause = 24 * time.Hour
+)
+
+// Deps is what a Detector needs.
+type Deps struct {
+	Config   *config.Config
+	Node     *member.Member
+	Router   *route.Router
+	Registry *local.Registry // nil at a witness
+	Checks   *local.Checks
+	Store    naming.Store
+	Desired  *desired.View
+	Logger   *slog.Logger
+}
+
+// Detector owns the findings of a member and the name of its storage. Other parts read them through desired.View.
+type Detector struct {
+	Deps
+	probing wait.Lock // one probe at a time
+	stored  string    // the name in the store; only Run uses it
+
+	mu       sync.Mutex
+	name     string             // empty: this member shares with none
+	findings map[string]finding // by site; a member without one was not asked yet
+	writeErr error              // why the last probe could not write its blob
+}
+
+// finding is the result of the last probe between this member and another one.
+type finding struct {
+	member *adminv1.RegistryUser // nil: there was no answer
+	same   bool                  // both use one registry
+	at     time.Time
+	// announced is the name that the member had in the catalog then.
+	announced string
+	// pause is the time until a member that has not answered is asked again.
+	pause time.Duration
+}
+
+// Open returns the detector of a member, with the name that an earlier process stored. Call it before the node runs.
+func Open(deps Deps) (*Detector, error) {
+	d := &Detector{Deps: deps, findings: map[string]finding{}}
+	if err := d.Store.ReadValue(nameKey, &d.stored); err != nil {
+		return nil, err
+	}
+	if d.Registry != nil {
+		d.name = cmp.Or(d.Config.Registry.Shared, d.stored)
+	}
+	d.announce()
+	return d, nil
+}
+
+// Check probes unless all members were asked. A worker calls it before it decides about a tag. If the registry refuses
+// the blob, the worker continues with the name that is known: a full registry must still have its old tags removed.
+func (d *Detector) Check(ctx context.Context) { d.CheckAfter(ctx, time.Time{}) }
+
+// CheckAfter is Check, but only findings after a time count. It is for a worker that has a reason to doubt them.
+func (d *Detector) CheckAfter(ctx context.Context, after time.Time) {
+	due := func(m *catalogv1.Member, f finding) bool { return !f.at.After(after) || d.isOutdated(m, f) }
+	if d.Config.Registry.Shared != "" || len(d.membersWith(due)) == 0 || d.probing.Lock(ctx) != nil {
+		return
+	}
+	defer d.probing.Unlock()
+	members := d.membersWith(due) // another worker may have asked them meanwhile
+	if err := d.probe(ctx, members); err != nil && ctx.Err() == nil {
+		for _, m := range members {
+			d.note(m.GetSite(), finding{})
+		}
+	}
+}
+
+// Forget drops all findings, because the registry may have been replaced. The name stays until a probe refutes it.
+func (d *Detector) Forget() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	clear(d.findings)
+	d.announce()
+}
+
+// Problem returns why this member can't find out whether it shares its registry, or nil.
+func (d *Detector) Problem() error {
+	unknown := d.membersWith(func(_ *catalogv1.Member, f finding) bool { return f.member == nil })
+	if d.Config.Registry.Shared != "" || len(unknown) == 0 {
+		return nil
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.writeErr
+}
+
+// Run probes without a worker, repeats the probes that had no result, and stores the name. It ends with ctx. The member must
+// have its catalog.
+func (d *Detector) Run(ctx context.Context) {
+	var pause time.Duration
+	var nextWrite time.Time
+	for alive := true; alive; alive = wait.Sleep(ctx, pollEvery) {
+		if d.Checks.State().Err == nil && !time.Now().Before(nextWrite) {
+			if err := d.probeDue(ctx); err != nil {
+				pause = min(2*pause+pollEvery, maxWritePause)
+			} else {
+				pause = 0
+			}
+			nextWrite = time.Now().Add(pause)
+		}
+		d.store(d.updateName())
+	}
+}
+
+func (d *Detector) probeDue(ctx context.Context) error {
+	if err := d.probing.Lock(ctx); err != nil {
+		return err
+	}
+	defer d.probing.Unlock()
+	return d.probe(ctx, d.membersWith(func(m *catalogv1.Member, f finding) bool {
+		if f.at.IsZero() || d.isOutdated(m, f) {
+			return true
+		}
+		return f.member == nil && time.Since(f.at) >= f.pause && d.isConnected(m)
+	}))
+}
+
+// isOutdated reports whether a member has announced a name since a finding that contradicts it. It may have got another
+// registry while the two could not reach each other.
+func (d *Detector) isOutdated(m *catalogv1.Member, f finding) bool {
+	sameName := d.name != "" && desired.StorageWord(m.GetShared()) == d.name
+	return f.member != nil && m.GetShared() != f.announced && sameName != f.same
+}
+
+func (d *Detector) isConnected(m *catalogv1.Member) bool {
+	return slices.ContainsFunc(d.Node.Roster().Members, func(p tree.Peer) bool { return p.Site == m.GetSite() })
+}
+
+// others returns the other members that have a registry. A member without a registry type has never run.
+func (d *Detector) others() (members []*catalogv1.Member) {
+	for _, m := range d.Node.Catalog().Members() {
+		hasRegistry := m.GetRegistryType() != "" && m.GetRegistryType() != "none"
+		if hasRegistry && m.GetSite() != d.Config.Site {
+			members = append(members, m)
+		}
+	}
+	return members
+}
+
+// membersWith returns the other members that match. It calls match with d.mu held.
+func (d *Detector) membersWith(match func(*catalogv1.Member, finding) bool) []*catalogv1.Member {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.DeleteFunc(d.others(), func(m *catalogv1.Member) bool { return !match(m, d.findings[m.GetSite()]) })
+}
+
+// note replaces the finding about a member.
+func (d *Detector) note(site string, f finding) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	f.at, f.announced = time.Now(), d.Node.Catalog().Member(site).GetShared()
+	if f.member == nil {
+		f.pause = min(2*d.findings[site].pause+pollEvery, maxAskPause)
+	}
+	d.findings[site] = f
+	d.announce()
+}
+
+// updateName derives the name from the findings and from the names of the other members, and returns it.
+func (d *Detector) updateName() string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.Config.Registry.Shared != "" || !d.Node.HasCatalog() {
+		return d.name
+	}
+	if name := chooseName(d.Config.Site, d.name, d.others(), d.findings); name != d.name {
+		d.name = name
+		d.announce()
+		d.Logger.Info("the members that share this registry have changed", "members", d.Desired.SharingMembers())
+	}
+	return d.name
+}
+
+// announce gives the name to the group, and the name and the findings to the other parts. The caller holds d.mu.
+func (d *Detector) announce() {
+	own := d.self()
+	s := desired.Sharing{Name: desired.StorageName(d.Config, d.name), Probed: map[string]bool{}}
+	for site, f := range d.findings {
+		bothConfigured := own.GetShared() != "" && f.member.GetShared() != ""
+		if f.member != nil && !bothConfigured {
+			s.Probed[site] = f.same && f.member.GetLayout() == own.GetLayout()
+		}
+	}
+	d.Desired.SetSharing(s)
+	d.Node.SetShared(s.Name)
+}
+
+// store writes the name if it has changed. After a failure, Run calls it again.
+func (d *Detector) store(name string) {
+	if name == d.stored {
+		return
+	}
+	if err := d.Store.WriteValue(nameKey, name); err != nil {
+		d.Logger.Debug("the name of the shared storage was not stored", "error", err)
+		return
+	}
+	d.stored = name
+}

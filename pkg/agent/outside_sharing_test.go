@@ -1,0 +1,328 @@
+package agent
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/testing/world"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// oneHarbor is a group of three members beside one Harbor. None has registry.shared.
+type oneHarbor struct {
+	*world.Registry
+	members []*site
+	all     map[string]*site
+}
+
+func newHarbor(t *testing.T, name string) *world.Registry {
+	h := networkOf(t).addHostAt(name, "registries").Registry(harbortest.Config{
+		Knobs: harbortest.Knobs{ArtifactRight: true, DeleteRight: true},
+	})
+	h.SetProject("app", harbortest.Project{})
+	return h
+}
+
+// besideOneHarbor starts the members a, b and c of a group, and other sites.
+func besideOneHarbor(t *testing.T, group string, others ...spec) *oneHarbor {
+	g := &oneHarbor{Registry: newHarbor(t, "harbor")}
+	password := filepath.Join(t.TempDir(), "password")
+	must(t, os.WriteFile(password, []byte(g.Password()), 0o600))
+	keys := fmt.Sprintf("registry: {type: harbor, url: %q, username: %q, passwordFile: %q}\n", g.URL, g.Username(), password)
+	names := []string{"a", "b", "c"}
+	for _, name := range names {
+		others = append(others, spec{name: name, group: group, extra: keys})
+	}
+	g.all = start(t, others...)
+	hooks := harbortest.HookPolicy{Enabled: true, EventTypes: []string{"PUSH_ARTIFACT"}}
+	for _, name := range names {
+		s := g.all[name]
+		s.registry = g.Client()
+		g.members = append(g.members, s)
+		hooks.Targets = append(hooks.Targets, harbortest.HookTarget{Address: "http://" + s.addr(7402) + "/hooks/harbor"})
+	}
+	g.SetWebhooks("app", hooks)
+	return g
+}
+
+// describesSharing waits until the site describes a member as sharing its registry with some others.
+func (s *site) describesSharing(member string, with ...string) {
+	s.t.Helper()
+	eventually(s.t, "describe "+member, func() error {
+		resp, err := s.admin.Describe(s.t.Context(), &adminv1.DescribeRequest{Name: "site/" + member})
+		if err != nil {
+			return err
+		}
+		if got := resp.GetGroup().GetMembers()[0].GetSharesRegistryWith(); !slices.Equal(got, with) {
+			return fmt.Errorf("it shares with %v, want %v", got, with)
+		}
+		return nil
+	})
+}
+
+// publishesCopies publishes a ref, and checks how many copies are counted.
+func (s *site) publishesCopies(ref string, want uint32) {
+	s.t.Helper()
+	stream, err := s.admin.Publish(s.t.Context(), &adminv1.PublishRequest{Ref: ref})
+	must(s.t, err)
+	var last *adminv1.PublishResponse
+	for m, err := stream.Recv(); !errors.Is(err, io.EOF); m, err = stream.Recv() {
+		must(s.t, err)
+		last = m
+	}
+	if last.GetCopies() != want {
+		s.t.Errorf("%s counts %d copies of %s, want %d", s.name, last.GetCopies(), ref, want)
+	}
+}
+
+// uploads counts the blobs that agents have put into the repositories with a prefix.
+func (g *oneHarbor) uploads(prefix string) (n int) {
+	for _, r := range g.Requests() {
+		isUpload := r.Method == http.MethodPut && strings.Contains(r.Path, "/blobs/uploads/")
+		if isUpload && strings.HasPrefix(r.Path, "/v2/"+prefix) && r.UserAgent != "docker" {
+			n++
+		}
+	}
+	return n
+}
+
+// Pipelines push one image after another to a Harbor that answers its agents slowly. No agent writes their tags.
+func TestOneHarbor_OverwritesNoPush(t *testing.T) { inWorld(t, testOneHarborOverwritesNoPush) }
+
+func testOneHarborOverwritesNoPush(t *testing.T) {
+	g := besideOneHarbor(t, "hq", spec{name: "gd-a", group: "hq/gd"})
+	a := g.members[0]
+	fast := g.AddFault(harbortest.Fault{Match: func(r *http.Request) bool {
+		if r.UserAgent() != "docker" {
+			time.Sleep(rand.N(500 * time.Millisecond))
+		}
+		return false
+	}})
+	last := make([]string, 4)
+	var pipelines sync.WaitGroup
+	for i := range last {
+		pipelines.Go(func() {
+			for range 12 {
+				last[i] = a.push(fmt.Sprint("app/web:", i), image(200, 1))
+				time.Sleep(500*time.Millisecond + rand.N(1500*time.Millisecond))
+			}
+		})
+	}
+	pipelines.Wait()
+	fast()
+	for i, digest := range last {
+		ref := fmt.Sprint("app/web:", i)
+		a.quiet(ref, digest)
+		for _, w := range g.TagWrites(ref) {
+			if w.By != "docker" {
+				t.Errorf("%s has written %s", w.By, ref)
+			}
+		}
+	}
+	a.hasNoConflicts()
+	a.publishesCopies("app/web:0", 1)
+	a.describesSharing("b", "a", "c")
+}
+
+// The result survives restarts while a member is down, and a member without data learns of that one from the third.
+func TestOneHarbor_MemberIsDown(t *testing.T) { inWorld(t, testOneHarborMemberIsDown) }
+
+func testOneHarborMemberIsDown(t *testing.T) {
+	g := besideOneHarbor(t, "hq")
+	a, b, c := g.members[0], g.members[1], g.members[2]
+	a.quiet("app/web:1", a.push("app/web:1", image(200, 1)))
+	time.Sleep(time.Minute)
+	before := g.uploads(registry.MarkerRepository)
+	time.Sleep(2 * time.Minute)
+	if n := g.uploads(registry.MarkerRepository) - before; n > 0 {
+		t.Errorf("%d blobs were written at rest", n)
+	}
+
+	a.host.PowerOff()
+	a.kill()
+	b.kill()
+	c.stop()
+	must(t, os.Truncate(filepath.Join(c.dir, "data/store/meta.db"), 3*4096))
+	c.supervised = true // so that it moves the damaged file aside
+	b.start()
+	c.start()
+	b.ready()
+	c.ready()
+	b.describesSharing("b", "a", "c")
+	b.describesSharing("c", "a", "b")
+	c.push("app/web:1", image(200, 1))
+	c.publishesCopies("app/web:1", 1)
+}
+
+// The others speak for a member that is down, so that no command waits for it or refuses because of it.
+func TestOneHarbor_ReleaseWithoutMember(t *testing.T) { inWorld(t, testOneHarborReleaseWithoutMember) }
+
+func testOneHarborReleaseWithoutMember(t *testing.T) {
+	g := besideOneHarbor(t, "hq", spec{name: "gd-a", group: "hq/gd"})
+	a, b := g.members[0], g.members[1]
+	digest := a.push("app/web:1", image(200, 1))
+	a.quiet("app/web:1", digest)
+	a.host.PowerOff()
+	a.kill()
+	b.treeSays("a", "unreachable")
+	b.promote("app/web:1", "stable", `{name: all, groups: ["**"], onOffline: wait}`).in("succeeded", 1)
+	b.quiet("app/web:stable", digest)
+	why, err := b.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:stable", Site: "a"})
+	if err != nil || why.GetState() != "delivered" || len(why.GetNotes()) > 0 {
+		t.Errorf("why says %v, %v", why, err)
+	}
+}
+
+// copyImages copies all blobs and tags, as a backup does.
+func copyImages(t *testing.T, from, to *world.Registry) {
+	to.SetProject("fanout", harbortest.Project{})
+	client := to.Client()
+	for _, r := range from.Requests() { // also the blobs that no manifest names
+		repo, _, isUpload := strings.Cut(strings.TrimPrefix(r.Path, "/v2/"), "/blobs/uploads/")
+		if _, hex, found := strings.Cut(r.Query, "digest=sha256%3A"); isUpload && found {
+			digest := "sha256:" + hex[:64]
+			content, _ := from.Content(repo, digest)
+			_, err := client.PushBlob(t.Context(), repo, digest, registrytest.Whole(content))
+			must(t, err)
+		}
+	}
+	for ref, digest := range from.Tags() {
+		repo, tag, _ := strings.Cut(ref, ":")
+		content, _ := from.Content(repo, digest)
+		to.PutManifest(repo, tag, registry.MediaTypeOCIManifest, content)
+	}
+}
+
+// A member gets an exact copy of the Harbor, with its marker. That is a second registry, and its old tags are no pushes.
+func TestOneHarbor_CopyIsNotShared(t *testing.T) { inWorld(t, testOneHarborCopyIsNotShared) }
+
+func testOneHarborCopyIsNotShared(t *testing.T) {
+	const ref = "app/web:1"
+	g, second := besideOneHarbor(t, "hq"), newHarbor(t, "copy")
+	a, c := g.members[0], g.members[2]
+	a.quiet(ref, a.push(ref, image(200, 1)))
+	time.Sleep(time.Minute)
+	c.stop()
+	copyImages(t, g.Registry, second)
+	newer := a.push(ref, image(200, 1))
+	a.publishesCopies(ref, 1)
+
+	c.restartWith(g.URL, second.URL)
+	c.registry = second.Client()
+	c.shows(ref, newer)
+	a.describesSharing("c")
+	a.describesSharing("a", "b")
+	a.publishesCopies(ref, 2)
+
+	c.restartWith(second.URL, g.URL)
+	a.describesSharing("a", "b", "c")
+	a.quiet(ref, newer)
+	a.hasNoConflicts()
+}
+
+// The name of a member's registry moves to an exact copy, without a restart or an outage that the agent could notice.
+func TestOneHarbor_NameMovesToCopy(t *testing.T) {
+	for _, group := range []string{"hq", "hq/gd"} {
+		t.Run(group, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) { testOneHarborNameMovesToCopy(t, group) })
+		})
+	}
+}
+
+func testOneHarborNameMovesToCopy(t *testing.T, group string) {
+	const ref = "app/web:1"
+	var above []spec
+	if group != "hq" {
+		above = append(above, spec{name: "hq-a", group: "hq"})
+	}
+	g, second := besideOneHarbor(t, group, above...), newHarbor(t, "copy")
+	hq, c := cmp.Or(g.all["hq-a"], g.members[0]), g.members[2]
+	var behind atomic.Pointer[world.Registry]
+	behind.Store(g.Registry)
+	l, err := c.host.Env().Listen("tcp", c.addr(5000))
+	must(t, err)
+	proxy := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { behind.Load().ServeHTTP(w, r) })}
+	go func() { _ = proxy.Serve(l) }()
+	t.Cleanup(func() { _ = proxy.Close() })
+	c.restartWith(g.URL, "http://"+c.addr(5000))
+	hq.quiet(ref, hq.push(ref, image(200, 1)))
+	time.Sleep(time.Minute)
+	hq.describesSharing("c", "a", "b") // although its address differs
+
+	copyImages(t, g.Registry, second)
+	behind.Store(second)
+	c.registry = second.Client()
+	newer := hq.push(ref, image(200, 1))
+	c.shows(ref, newer)
+	hq.quiet(ref, newer)
+	hq.describesSharing("c")
+}
+
+// Members with registry.shared keep it, whatever a probe says. The others follow them.
+func TestOneHarbor_KeyWins(t *testing.T) { inWorld(t, testOneHarborKeyWins) }
+
+func testOneHarborKeyWins(t *testing.T) {
+	g := besideOneHarbor(t, "hq")
+	a, b, c := g.members[0], g.members[1], g.members[2]
+	a.restartWith("type: harbor", "shared: one, type: harbor")
+	until(t, "all have the name of the key", func() bool { return c.agent.Node.Catalog().Member("b").GetShared() == "one" })
+	c.describesSharing("a", "b", "c")
+	b.restartWith("type: harbor", "shared: two, type: harbor")
+	c.describesSharing("a", "c")
+}
+
+// In a province, one member uploads each image. The others give its reason if that fails.
+func TestOneHarbor_Province(t *testing.T) { inWorld(t, testOneHarborProvince) }
+
+func testOneHarborProvince(t *testing.T) {
+	g := besideOneHarbor(t, "hq/gd", spec{name: "hq-a", group: "hq"})
+	hq := g.all["hq-a"]
+	hq.quiet("app/web:1", hq.push("app/web:1", image(1<<10, 2)))
+	if n := g.uploads("app/"); n != 3 {
+		t.Errorf("%d blobs were uploaded for two layers and a config", n)
+	}
+
+	g.SetProject("app", harbortest.Project{Quota: 1})
+	began := time.Now()
+	hq.push("app/web:2", image(1<<10, 1))
+	for _, s := range g.members {
+		hq.where("app/web:2", s.name, func(w view.Site) error { return says(w.Cause, "quota") })
+		hq.whySays("app/web:2", s.name, "quota")
+	}
+	if took := time.Since(began); took > 15*time.Second {
+		t.Errorf("all members gave the reason only after %s, when they had tried it themselves", took)
+	}
+}
+
+// An account that may not write the probe still delivers, and doctor says what is not known.
+func TestOneHarbor_ProbeIsRefused(t *testing.T) { inWorld(t, testOneHarborProbeIsRefused) }
+
+func testOneHarborProbeIsRefused(t *testing.T) {
+	all := lay(t, spec{name: "a", group: "hq", fake: true}, spec{name: "b", group: "hq", fake: true})
+	a, b := all["a"], all["b"]
+	b.faulty.AddFault(harbortest.Fault{Match: harbortest.On("POST", "fanout/marker"), Status: http.StatusForbidden, Code: "DENIED"})
+	a.start()
+	b.start()
+	a.ready()
+	digest := a.push("app/web:1", image(200, 1))
+	a.notify("app/web", "1", digest)
+	b.shows("app/web:1", digest)
+	must(t, says(fmt.Sprint(b.agent.doctor.Examine(t.Context())), "not known whether other members use this registry", "registry.shared"))
+}
