@@ -72,7 +72,7 @@ func restartAgent(s *sim, r *rand.Rand) action {
 
 func stopRegistry(s *sim, r *rand.Rand) action {
 	t := pick(r, withRegistry(s.sites)...)
-	return s.fault(r, t.group, t.name+" registry", "stop the registry of "+t.name, t.registry.Stop, t.registry.Start)
+	return s.fault(r, t.group, t.registryLock(), "stop the registry of "+t.name, t.registry.Stop, t.registry.Start)
 }
 
 func breakUplink(s *sim, r *rand.Rand) action {
@@ -163,7 +163,7 @@ func wipeRegistry(s *sim, r *rand.Rand) action {
 	t, lasts := pick(r, withRegistry(s.sites)...), pick(r, 0, outage(r))
 	return action{
 		what:  fmt.Sprintf("wipe the registry of %s, and start it after %s", t.name, lasts),
-		locks: []string{t.name + " registry"},
+		locks: []string{t.registryLock()},
 		do:    func() { t.lose("", true, lasts) },
 	}
 }
@@ -188,12 +188,18 @@ const wholeDataDir, raftDB, metaDB = ".", "raft/raft.db", "store/meta.db"
 // lose destroys a path of a site's agent, the content of its registry, or both. It returns when the site has recovered.
 func (t *site) lose(path string, content bool, lasts time.Duration) {
 	s, agentData := t.s, path != ""
-	s.locked(func() { t.closed++ })
-	defer s.locked(func() { t.closed-- })
-	s.until("no push at "+t.name+" is unpublished", func() (err error) {
-		s.locked(func() { err = unless(t.clients == 0, "%d are", t.clients) })
-		return err
-	})
+	losers := []*site{t}
+	if content {
+		losers = t.registryUsers()
+	}
+	for _, t := range losers {
+		s.locked(func() { t.closed++ })
+		defer s.locked(func() { t.closed-- })
+		s.until("no push at "+t.name+" is unpublished", func() (err error) {
+			s.locked(func() { err = unless(t.clients == 0, "%d are", t.clients) })
+			return err
+		})
+	}
 	if content && !t.wipe() {
 		s.say("the registry of %s is not wiped, since it has the last copy of an image", t.name)
 		content = false
@@ -226,7 +232,7 @@ func (t *site) lose(path string, content bool, lasts time.Duration) {
 			if agentData {
 				t.settleOldImages()
 			}
-			return s.reportedSynced(t)
+			return s.reportedSynced(losers...)
 		})
 	}
 }
@@ -267,7 +273,10 @@ func (t *site) wipe() (done bool) {
 	s := t.s
 	s.still(func() {
 		s.locked(func() {
-			if done = !t.hasLastCopy(); done {
+			if done = !t.hasLastCopy(); !done {
+				return
+			}
+			for _, t := range t.registryUsers() {
 				t.wiped = time.Now()
 				for _, f := range s.refs {
 					f.lost[t] = f.lost[t] || t.shows(f) != ""
@@ -330,7 +339,9 @@ func deleteBelow(s *sim, r *rand.Rand) action {
 		f := s.ref(name)
 		s.still(func() {
 			if t.shows(f) != "" {
-				s.locked(func() { f.lost[t] = true })
+				for _, user := range t.registryUsers() {
+					s.locked(func() { f.lost[user] = true })
+				}
 				t.registry.deleteTag(f.repo, f.tag)
 			}
 		})

@@ -42,7 +42,7 @@ func (s *sim) breakMinority(r *rand.Rand) {
 
 func (t *site) breakForGood(r *rand.Rand) (heal func()) {
 	switch how := r.IntN(4); {
-	case how == 0 && t.registry != nil:
+	case how == 0 && t.registry != nil && !t.group.shared:
 		t.s.say("the registry of %s stays down", t.name)
 		t.registry.Stop()
 		return t.registry.Start

@@ -195,10 +195,10 @@ func (t *site) lacks(img *image) error {
 	return nil
 }
 
-// copies returns how many of the sites have all of an image.
+// copies returns how many registries of the sites have all of an image.
 func copies(img *image, sites []*site) (n int) {
 	for _, t := range withRegistry(sites) {
-		if t.lacks(img) == nil {
+		if t == t.registryUsers()[0] && t.lacks(img) == nil {
 			n++
 		}
 	}

@@ -34,27 +34,67 @@ type siteRegistry interface {
 	collect()
 }
 
+// projects are those to which clients push.
+var projects = []string{"app", "prod", "secret"}
+
 func (t *site) addRegistry() {
+	if first := t.group.sites[0]; t.group.shared && t != first {
+		t.shareRegistry(first)
+		return
+	}
 	host := t.s.world.Host(t.name+"-registry", "registries")
 	if t.group.embedded {
 		t.registry = &embedded{site: t, clients: host, dir: filepath.Join(t.s.dir, t.name, "registry"),
 			seen: map[string]map[string]string{}}
 		return
 	}
-	cfg := harbortest.Config{Knobs: world.Plain, HookURL: "http://" + t.host.Addr(httpPort) + "/hooks/harbor"}
+	cfg := harbortest.Config{Knobs: world.Plain, HookURL: t.hookURL()}
 	if t.group.harbor {
 		cfg.Knobs = harbortest.Knobs{DeleteRight: true, ArtifactRight: true}
 	}
 	cfg.Knobs.AcceptIncomplete = true // so that only the agent keeps images complete
 	t.fake = host.Registry(cfg)
 	if t.group.parent == nil {
-		for _, project := range []string{"app", "prod", "secret"} {
+		for _, project := range projects {
 			t.fake.SetProject(project, harbortest.Project{})
 		}
 	}
-	t.fake.OnMove(t.checkMove)
+	t.fake.OnMove(func(ref, digest string) {
+		for _, user := range t.registryUsers() {
+			user.checkMove(ref, digest)
+		}
+	})
 	t.registry = fake{t.fake}
 	t.s.must(os.WriteFile(filepath.Join(t.s.dir, "password"), []byte(t.fake.Password()), 0o600))
+}
+
+func (t *site) hookURL() string { return "http://" + t.host.Addr(httpPort) + "/hooks/harbor" }
+
+// shareRegistry lets the site use the registry of another one, with webhooks of its own.
+func (t *site) shareRegistry(with *site) {
+	t.registry, t.fake = with.registry, with.fake
+	hook := harbortest.HookPolicy{
+		Enabled: true, EventTypes: []string{"PUSH_ARTIFACT", "DELETE_ARTIFACT"}, Targets: []harbortest.HookTarget{{Address: t.hookURL()}},
+	}
+	for _, project := range projects {
+		t.fake.SetWebhooks(project, append(t.fake.Webhooks(project), hook)...)
+	}
+}
+
+// registryUsers returns the sites that use the site's registry, including itself.
+func (t *site) registryUsers() []*site {
+	if t.group.shared && t.registry != nil {
+		return withRegistry(t.group.sites)
+	}
+	return []*site{t}
+}
+
+// registryLock is the lock of the faults of the site's registry.
+func (t *site) registryLock() string { return t.registryUsers()[0].name + " registry" }
+
+// hasClients reports whether each user of the site's registry has a number of clients. s.mu is held.
+func (t *site) hasClients(n int) bool {
+	return !slices.ContainsFunc(t.registryUsers(), func(user *site) bool { return user.clients != n })
 }
 
 // fake is a Harbor or a plain registry in memory, on a host of its own.

@@ -76,11 +76,13 @@ func (t *site) collect(ownClients int) {
 	s.still(func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if done = t.clients == ownClients && !t.hasLastCopy(); !done {
+		if done = t.hasClients(ownClients) && !t.hasLastCopy(); !done {
 			return
 		}
 		held := t.undoable()
-		t.wiped = time.Now()
+		for _, user := range t.registryUsers() {
+			user.wiped = time.Now()
+		}
 		t.registry.collect()
 		for _, img := range held {
 			if !t.holds(img) {

@@ -165,6 +165,7 @@ func (s *sim) drawTree(r *rand.Rand) {
 		if r.IntN(100) < chanceOfThree {
 			g.registries = pick(r, 2, 3)
 			g.witness = g.registries == 2
+			g.shared = !g.embedded && r.IntN(2) == 0
 		}
 		return g
 	}

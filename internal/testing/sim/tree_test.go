@@ -40,6 +40,7 @@ type groupSpec struct {
 	witness    bool
 	harbor     bool // without this and embedded, it has plain registries
 	embedded   bool
+	shared     bool   // all members use one registry, and must find that out
 	private    bool   // it has "holds.staged: private"
 	secrets    bool   // it subscribes to secret/**, too
 	keep       int    // subscribe.keep in its own file

@@ -91,7 +91,7 @@ func gzipped(content []byte) []byte {
 func pushRivals(s *sim, r *rand.Rand) action {
 	apart := pick(r, 0, between(r, 0, 4*time.Second), between(r, 0, 4*time.Second))
 	a := s.onRef(r, "push rivals to %s, "+apart.String()+" apart", func(f *ref) {
-		if s.hq().registries < 2 {
+		if s.hq().registries < 2 || s.hq().shared {
 			return
 		}
 		at, leave := s.enter(r, f, 2)
@@ -130,8 +130,8 @@ func pushRivals(s *sim, r *rand.Rand) action {
 func publishAndLose(s *sim, r *rand.Rand) action {
 	a := s.onRef(r, "publish %s, then lose that machine and its registry", func(f *ref) {
 		at := s.publish(r, f, s.newImage(r, f, layerSize(r)))
-		if len(s.hq().sites) > 1 && s.tryLock(at.name, at.name+" registry") {
-			defer s.unlock(at.name, at.name+" registry")
+		if len(s.hq().sites) > 1 && s.tryLock(at.name, at.registryLock()) {
+			defer s.unlock(at.name, at.registryLock())
 			at.lose(wholeDataDir, true, between(r, 0, 20*time.Second))
 		}
 	})
@@ -319,6 +319,9 @@ func (s *sim) publish(r *rand.Rand, f *ref, img *image) *site {
 		}
 		if n := s.copiesSince(pushed, img); n < min(2, s.hq().registries) {
 			s.fail("durable: publish has succeeded, but only %d registries have the image: %v", n, done)
+		}
+		if s.hq().shared && done.GetCopies() != 1 {
+			s.fail("durable: publish counts %d copies in one registry", done.GetCopies())
 		}
 		if n := s.logsSince(pushed); isNew && n <= len(s.hq().sites)/2 {
 			s.fail("durable: publish has succeeded, but only %d members could write their log: %v", n, done)
