@@ -100,7 +100,7 @@ func TestClientFailover_SharedRegistry(t *testing.T) { inWorld(t, testClientFail
 
 func testClientFailoverShared(t *testing.T) {
 	const ref = "app/web:1"
-	a, b, _ := threeMembers(t, spec{keys: sharing(t)})
+	a, b, _ := threeMembers(t, spec{keys: sharedDirectory(t)})
 	a.push(ref, image(1<<10, 1))
 	promote := &adminv1.StartRolloutRequest{Refs: []string{ref}, As: "live", Supersede: true, RolloutId: "abcdefg234"}
 	first, err := a.admin.StartRollout(t.Context(), promote)

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -42,6 +43,17 @@ func newHarbor(t *testing.T, name string) *world.Registry {
 
 // besideOneHarbor starts the members a, b and c of a group, and other sites.
 func besideOneHarbor(t *testing.T, group string, others ...spec) *oneHarbor {
+	g := layBesideOneHarbor(t, group, others...)
+	for _, s := range g.all {
+		s.start()
+	}
+	for _, s := range g.all {
+		s.ready()
+	}
+	return g
+}
+
+func layBesideOneHarbor(t *testing.T, group string, others ...spec) *oneHarbor {
 	g := &oneHarbor{Registry: newHarbor(t, "harbor")}
 	password := filepath.Join(t.TempDir(), "password")
 	must(t, os.WriteFile(password, []byte(g.Password()), 0o600))
@@ -50,7 +62,7 @@ func besideOneHarbor(t *testing.T, group string, others ...spec) *oneHarbor {
 	for _, name := range names {
 		others = append(others, spec{name: name, group: group, extra: keys})
 	}
-	g.all = start(t, others...)
+	g.all = lay(t, others...)
 	hooks := harbortest.HookPolicy{Enabled: true, EventTypes: []string{"PUSH_ARTIFACT"}}
 	for _, name := range names {
 		s := g.all[name]
@@ -80,7 +92,9 @@ func (s *site) describesSharing(member string, with ...string) {
 // publishesCopies publishes a ref, and checks how many copies are counted.
 func (s *site) publishesCopies(ref string, want uint32) {
 	s.t.Helper()
-	stream, err := s.admin.Publish(s.t.Context(), &adminv1.PublishRequest{Ref: ref})
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
+	defer cancel()
+	stream, err := s.admin.Publish(ctx, &adminv1.PublishRequest{Ref: ref})
 	must(s.t, err)
 	var last *adminv1.PublishResponse
 	for m, err := stream.Recv(); !errors.Is(err, io.EOF); m, err = stream.Recv() {
@@ -169,6 +183,25 @@ func testOneHarborMemberIsDown(t *testing.T) {
 	b.describesSharing("c", "a", "b")
 	c.push("app/web:1", image(200, 1))
 	c.publishesCopies("app/web:1", 1)
+}
+
+// A member that has no account yet can't be asked. publish does not wait for a second copy there.
+func TestOneHarbor_MemberWithoutAccount(t *testing.T) { inWorld(t, testOneHarborMemberWithoutAccount) }
+
+func testOneHarborMemberWithoutAccount(t *testing.T) {
+	g := layBesideOneHarbor(t, "hq")
+	a, c := g.members[0], g.members[2]
+	c.settings = strings.Replace(c.settings, g.Username(), "nobody", 1)
+	for _, s := range g.members {
+		s.start()
+	}
+	a.ready()
+	a.treeSays("c", "degraded")
+	a.describesSharing("a", "b")
+	a.push("app/web:1", image(200, 1))
+	a.publishesCopies("app/web:1", 1)
+	c.restartWith("nobody", g.Username())
+	a.describesSharing("a", "b", "c")
 }
 
 // The others speak for a member that is down, so that no command waits for it or refuses because of it.

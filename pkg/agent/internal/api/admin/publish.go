@@ -440,7 +440,8 @@ func (s *PublishHandlers) publishProgress(rec *catalogv1.Record, w *adminv1.Wher
 		}
 		count.Add(states.Of(site))
 		out.BytesLeft += site.GetBytesLeft()
-		if site.GetGroup() == s.Config.Group && !states.Of(site).Left() {
+		mayHaveCopy := site.GetGroup() == s.Config.Group && !states.Of(site).Left()
+		if mayHaveCopy && !s.Desired.ProbablySharesWith(site.GetSite()) {
 			storage := s.Desired.Storage(site.GetSite())
 			copies[storage] = copies[storage] || states.Of(site) == states.Delivered
 		}

@@ -3,6 +3,7 @@ package desired
 import (
 	"fmt"
 	"hash/fnv"
+	"slices"
 	"strings"
 
 	"github.com/fanout-io/fanout/pkg/config"
@@ -61,6 +62,21 @@ func (v *View) Storage(site string) string {
 		return "shared " + name
 	}
 	return "site " + site
+}
+
+// ProbablySharesWith reports whether a member that could not be asked has the same address for its registry as one that
+// shares this site's. It is down or older, or has no account yet. That is no proof, so no tag may depend on it.
+func (v *View) ProbablySharesWith(site string) bool {
+	snap := v.Catalog()
+	m := snap.Member(site)
+	_, probed := v.currentSharing().Probed[site]
+	known := probed || m.GetShared() != "" || site == v.config.Site
+	if known || len(m.GetRegistryUrls()) == 0 {
+		return false
+	}
+	return slices.ContainsFunc(v.SharingMembers(), func(other string) bool {
+		return slices.Equal(snap.Member(other).GetRegistryUrls(), m.GetRegistryUrls())
+	})
 }
 
 // SharesDifferently reports whether another member uses the same storage with another Layout.
