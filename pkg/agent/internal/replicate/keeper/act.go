@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -33,18 +32,6 @@ func (k *Keeper) reconcileTag(ctx context.Context, ref catalog.Ref, why queue.Ca
 		return err
 	}
 	return k.decideAndAct(ctx, f)
-}
-
-// checkSharing makes sure that it is known which members use this registry. The meaning of a tag depends on that.
-func (k *Keeper) checkSharing(ctx context.Context, f *facts, observed string) {
-	k.Sharing.Check(ctx)
-
-	// If another member has published a push to this registry, and the tag is as it was before, somebody has pushed the
-	// older image again. Or this agent now talks to a copy of the registry, and must not publish that image.
-	unchanged := observed != "" && observed == f.state.Base && observed != catalog.TagDigest(f.wanted)
-	if unchanged && k.Desired.SharesWith(f.wanted.GetOrigin()) {
-		k.Sharing.CheckAfter(ctx, time.Now())
-	}
 }
 
 // decideAndAct takes the next step for a ref.
@@ -94,6 +81,11 @@ func (k *Keeper) decideAndAct(ctx context.Context, f *facts) error {
 		return &refs.Wait{For: queue.Member} // another member has changed the shared storage, and its record may be on its way
 	case d.Turn:
 		if err := k.Deliverer.CheckTurn(ctx, f.wanted); err != nil {
+			return err
+		}
+	}
+	if f.Shared && (d.Turn || d.Action == reconcile.Trim) {
+		if err := k.checkCurrent(ctx, f); err != nil {
 			return err
 		}
 	}

@@ -30,6 +30,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
+// Node is this site as a member of its group. *tree.Node implements it.
+type Node interface {
+	Roster() tree.Roster
+	Sync(context.Context) error
+	CheckRecord(*catalogv1.Record) error
+}
+
 // History knows the past of the registry. *history.History implements it.
 type History interface {
 	MergeInput(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) reconcile.Input
@@ -109,7 +116,7 @@ type Keeper struct {
 	Refs      *refs.Table
 	Queue     *queue.Queue
 	Checks    *local.Checks
-	Node      *tree.Node
+	Node      Node
 	Registry  Registry
 	Content   *source.Local
 	History   History

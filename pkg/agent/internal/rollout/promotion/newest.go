@@ -171,12 +171,6 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 		if q.err == nil || q.of.digest != "" && news[q.of.ref] != nil {
 			continue
 		}
-		sameRegistry := func(other *question) bool {
-			return other.err == nil && other.of == q.of && pl.Desired.Storage(other.site) == pl.Desired.Storage(q.site)
-		}
-		if slices.ContainsFunc(questions, sameRegistry) {
-			continue // another member has read the registry that they share
-		}
 		warning, err := pl.judgeSilent(q.of, q.site, q.err, news[q.of.ref] != nil)
 		if err != nil {
 			return nil, nil, err

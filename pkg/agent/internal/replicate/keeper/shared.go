@@ -1,0 +1,43 @@
+package keeper
+
+import (
+	"context"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// syncTimeout bounds the wait for the leader in checkCurrent.
+const syncTimeout = 5 * time.Second
+
+// checkSharing makes sure that it is known which members use this registry. The meaning of a tag depends on that.
+func (k *Keeper) checkSharing(ctx context.Context, f *facts, observed string) {
+	k.Sharing.Check(ctx)
+
+	// If another member has published a push to this registry, and the tag is as it was before, somebody has pushed the
+	// older image again. Or this agent now talks to a copy of the registry, and must not publish that image.
+	unchanged := observed != "" && observed == f.state.Base && observed != catalog.TagDigest(f.wanted)
+	if unchanged && k.Desired.SharesWith(f.wanted.GetOrigin()) {
+		k.Sharing.CheckAfter(ctx, time.Now())
+	}
+}
+
+// checkCurrent returns an error unless the group had no newer record when the tag was read. Another member may have
+// delivered such a record to the shared storage, and this one would take that for drift, and undo it. Only the leader can
+// rule that out: a member that was cut off does not know how far it is behind.
+func (k *Keeper) checkCurrent(ctx context.Context, f *facts) error {
+	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	if k.Node.Roster().Root == "" || k.Node.Sync(ctx) != nil {
+		return &refs.Wait{For: queue.Member}
+	}
+	record, _ := k.Desired.Record(f.ref)
+	keptAgain := f.Unkept && k.Desired.Keeps(f.ref)
+	if record.GetRevision() != f.record.GetRevision() || keptAgain {
+		return causes.ErrChanged
+	}
+	return nil
+}
