@@ -20,11 +20,10 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 	if !dr.Desired.Shared() {
 		return nil
 	}
-	set, ref := dr.Node.Roster().Sharing, catalog.RefOf(wanted)
-	if len(set) == 0 || set[0].Site == dr.Config.Site {
+	first, ref := dr.firstInTurn(), catalog.RefOf(wanted)
+	if first == dr.Config.Site {
 		return nil
 	}
-	first := set[0].Site
 	progress := func() string {
 		text, delivered := dr.AskProgress(ctx, ref, first)
 		if delivered { // but not to this registry, so one of the two may have been replaced
@@ -37,4 +36,16 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 		return &refs.Wait{For: queue.Member, Reason: cause.GetSummary(), Cause: cause}
 	}
 	return nil
+}
+
+// firstInTurn returns the member that delivers to this site's storage.
+func (dr *Deliverer) firstInTurn() string {
+	roster := dr.Node.Roster()
+	switch {
+	case dr.Desired.SharesWith(roster.Carrier): // right after a probe, the roster does not list that yet
+		return roster.Carrier
+	case !roster.IsCarrier && len(roster.Sharing) > 0:
+		return roster.Sharing[0].Site
+	}
+	return dr.Config.Site
 }

@@ -8,6 +8,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
@@ -21,6 +22,10 @@ func (laggingNode) Roster() tree.Roster          { return tree.Roster{Root: "hq2
 func (n laggingNode) Sync(context.Context) error { return n.sync() }
 
 func (*site) CheckTurn(context.Context, *catalogv1.Record) error { return nil }
+
+func (*site) ForgetLost(context.Context, catalog.Ref, []*catalogv1.Descriptor) (int, error) {
+	return 0, nil
+}
 
 // The others have delivered imageB, and then imageA again. A member that knows only of the first must not repeat it.
 func TestKeeper_LaggingMemberLeavesSharedStorage(t *testing.T) {
