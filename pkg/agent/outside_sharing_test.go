@@ -20,6 +20,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/testing/world"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
@@ -221,6 +222,23 @@ func testOneHarborReleaseWithoutMember(t *testing.T) {
 	if err != nil || why.GetState() != "delivered" || len(why.GetNotes()) > 0 {
 		t.Errorf("why says %v, %v", why, err)
 	}
+}
+
+// Only the store of a lost member knew of a hold. The others remove it, since nothing needs it.
+func TestOneHarbor_HoldOfLostMember(t *testing.T) { inWorld(t, testOneHarborHoldOfLostMember) }
+
+func testOneHarborHoldOfLostMember(t *testing.T) {
+	g := besideOneHarbor(t, "hq")
+	a, b := g.members[0], g.members[1]
+	digest := a.push("app/web:1", image(200, 1))
+	a.quiet("app/web:1", digest)
+	a.stop()
+	_, err := b.admin.RemoveMember(t.Context(), &adminv1.RemoveMemberRequest{Site: "a"})
+	must(t, err)
+	g.SetTag("app/web", local.HoldTag(digest), digest)
+	eventually(t, "the hold goes", func() error {
+		return errors.Join(b.agent.sweeper.Sweep(t.Context(), true), b.gone("app/web:"+local.HoldTag(digest)))
+	})
 }
 
 // copyImages copies all blobs and tags, as a backup does.

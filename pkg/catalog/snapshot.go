@@ -87,6 +87,9 @@ func (s *Snapshot) Members() []*catalogv1.Member {
 	return slices.DeleteFunc(slices.Clone(s.members), (*catalogv1.Member).GetRemoved)
 }
 
+// AllMembers is Members with those that were removed.
+func (s *Snapshot) AllMembers() []*catalogv1.Member { return s.members }
+
 // Member returns the entry of a site, which may be marked as removed; nil if there is none.
 func (s *Snapshot) Member(site string) *catalogv1.Member {
 	if i, found := slices.BinarySearchFunc(s.members, site, compareMember); found {

@@ -149,7 +149,7 @@ func (r *Reconciler) SeeTag(ctx context.Context, ref catalog.Ref, read func() (s
 	if !isDateTag(ref.Tag) {
 		start := hold{repo: ref.Repository, digest: "sha256:" + strings.TrimPrefix(ref.Tag, registry.HoldPrefix)}
 		noted, err := r.Registry.Store.HasValues(start.unknownKey())
-		if err != nil || noted || r.Registry.HasHoldTag(ref) || r.Desired.Shared() || !r.inCatalog(ref.Repository) {
+		if err != nil || noted || r.Registry.HasHoldTag(ref) || r.Desired.SharesDifferently() || !r.inCatalog(ref.Repository) {
 			return err
 		}
 	}
@@ -198,7 +198,7 @@ func (r *Reconciler) aloneHere(ctx context.Context) (bool, error) {
 		return true, nil
 	}
 	members := map[string]bool{}
-	for _, m := range r.Desired.Catalog().Members() {
+	for _, m := range r.Desired.Catalog().AllMembers() { // a removed member leaves its marker in a shared registry
 		members[history.MarkerTag(m.GetSite())] = true
 	}
 	own := false

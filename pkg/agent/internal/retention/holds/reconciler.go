@@ -140,7 +140,8 @@ func (p *pass) complete(h hold) (facts, error) {
 	f.private, f.needed, f.belongsPrivate = h.private, stage.NeedsHold(), p.Refs.BelongsPrivate(stage)
 	if f.sighting == seenAgain {
 		f.replaced = !h.private && p.Registry.LocationOf(h.repo, h.digest) != h.repo
-		f.claimed = p.Desired.Shared() || !h.private && p.Desired.Shadows(h.repo) ||
+		// Members that share a storage in the same way need the same holds, so each removes those of one that is gone.
+		f.claimed = p.Desired.SharesDifferently() || !h.private && p.Desired.Shadows(h.repo) ||
 			!f.replaced && p.lost[hold{repo: h.repo, digest: h.digest}] || !p.hasNewestCatalog() || !p.alone()
 	}
 	return f, err
