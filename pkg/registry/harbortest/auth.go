@@ -59,7 +59,7 @@ func grantedFor(repo string, k Knobs) string {
 
 // challenge responds with 401. Harbor names its token service only if the request had no credentials.
 func (h *Harbor) challenge(w http.ResponseWriter, r *http.Request, scope, why string) {
-	value := fmt.Sprintf(`Bearer realm="http://%s/service/token",service="harbor-registry"`, r.Host)
+	value := fmt.Sprintf(`Bearer realm="%s/service/token",service="harbor-registry"`, ownURL(r))
 	if scope != "" {
 		value += fmt.Sprintf(`,scope=%q`, scope)
 	}

@@ -119,7 +119,7 @@ func (h *Harbor) upload(w http.ResponseWriter, r *http.Request, repo, id string)
 
 func (h *Harbor) where(w http.ResponseWriter, r *http.Request, repo, id string, size int) {
 	k := h.behaviour()
-	host := "http://" + r.Host
+	host := ownURL(r)
 	if k.LocationHost != "" {
 		host = k.LocationHost
 	}

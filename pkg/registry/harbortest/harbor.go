@@ -381,3 +381,11 @@ func (c Config) now() time.Time {
 	}
 	return c.Clock.Now()
 }
+
+// ownURL returns the scheme and the host at which a request has arrived.
+func ownURL(r *http.Request) string {
+	if r.TLS != nil {
+		return "https://" + r.Host
+	}
+	return "http://" + r.Host
+}

@@ -38,7 +38,7 @@ func (h *Harbor) systemInfo(w http.ResponseWriter, r *http.Request, known bool) 
 	out := map[string]string{"auth_mode": "db_auth"}
 	if known {
 		out["harbor_version"] = cmp.Or(h.behaviour().Version, newVersion) + "-0123abcd"
-		out["external_url"] = cmp.Or(h.behaviour().ExternalURL, "http://"+r.Host)
+		out["external_url"] = cmp.Or(h.behaviour().ExternalURL, ownURL(r))
 	}
 	writeJSON(w, jsonType, out)
 }

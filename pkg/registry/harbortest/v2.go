@@ -394,7 +394,7 @@ func (h *Harbor) putManifest(w http.ResponseWriter, r *http.Request, repo, refer
 	if p.Subject != nil && !k.NoReferrers && !k.before(9, 0) {
 		w.Header().Set("OCI-Subject", p.Subject.Digest)
 	}
-	w.Header().Set("Location", "http://"+r.Host+"/v2/"+repo+"/manifests/"+digest)
+	w.Header().Set("Location", ownURL(r)+"/v2/"+repo+"/manifests/"+digest)
 	w.Header().Set("Docker-Content-Digest", digest)
 	w.WriteHeader(http.StatusCreated)
 	h.hooks.send("PUSH_ARTIFACT", repo, reference, digest)
