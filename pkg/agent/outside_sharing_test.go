@@ -186,13 +186,14 @@ func testOneHarborMemberIsDown(t *testing.T) {
 	c.publishesCopies("app/web:1", 1)
 }
 
-// A member that has no account yet can't be asked. publish does not wait for a second copy there.
+// A member that has no account yet can't be asked. publish does not wait for a second copy there, and no rollout fails.
 func TestOneHarbor_MemberWithoutAccount(t *testing.T) { inWorld(t, testOneHarborMemberWithoutAccount) }
 
 func testOneHarborMemberWithoutAccount(t *testing.T) {
 	g := layBesideOneHarbor(t, "hq")
 	a, c := g.members[0], g.members[2]
-	c.settings = strings.Replace(c.settings, g.Username(), "nobody", 1)
+	noAccount := fmt.Sprintf("registry: {type: harbor, url: %q}\n", g.URL)
+	c.settings = strings.Replace(c.settings, c.extra, noAccount, 1)
 	for _, s := range g.members {
 		s.start()
 	}
@@ -201,7 +202,8 @@ func testOneHarborMemberWithoutAccount(t *testing.T) {
 	a.describesSharing("a", "b")
 	a.push("app/web:1", image(200, 1))
 	a.publishesCopies("app/web:1", 1)
-	c.restartWith("nobody", g.Username())
+	a.promote("app/web:1", "stable", `{name: all, groups: ["**"]}`).in("succeeded", 1)
+	c.restartWith(noAccount, c.extra)
 	a.describesSharing("a", "b", "c")
 }
 

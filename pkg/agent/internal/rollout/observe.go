@@ -72,8 +72,7 @@ func NewObserver(
 		other[g] = v.Other != nil && v.Other(g)
 	}
 	for _, h := range v.Sites {
-		speaksForRegistry := h.GetRegistryType() != "none" && status.StandIn(h, v.Sites) == nil
-		if speaksForRegistry && isListed(o.groups[h.GetGroup()], h.GetSite()) {
+		if status.CountsInRollouts(h, v.Sites) && isListed(o.groups[h.GetGroup()], h.GetSite()) {
 			o.sites[h.GetGroup()] = append(o.sites[h.GetGroup()], h)
 		}
 	}

@@ -8,18 +8,43 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// StandIn returns the member whose report counts for a site that does not answer, because it uses the same registry. It
-// returns nil if there is none, or if the site answers. An embedded registry has none, since it ends with its agent.
+// StandIn returns the member whose report counts for a site that does not answer or can't use its registry, because both use
+// the same one. It returns nil if there is none, or if the site needs none.
 func StandIn(h *treev1.SiteHealth, sites []*treev1.SiteHealth) *treev1.SiteHealth {
-	if !states.OfSite(h).Silent() {
+	silent := states.OfSite(h).Silent()
+	if !silent && h.GetRegistryFailingSince() == nil {
 		return nil
 	}
+	return workingMember(h, sites, func(other *treev1.SiteHealth) bool {
+		// Under another address, the site may have its own server for the shared storage, and that one has failed.
+		mayServe := silent || other.GetRegistry() == h.GetRegistry()
+		return mayServe && slices.Contains(other.GetSharesRegistryWith(), h.GetSite())
+	})
+}
+
+// CountsInRollouts reports whether a rollout waits for a site. It does not for one that has a StandIn. Neither does it for a
+// member that has joined beside the registry of another one, and has no account yet: until somebody runs 'harbor setup'
+// there, each rollout would fail.
+func CountsInRollouts(h *treev1.SiteHealth, sites []*treev1.SiteHealth) bool {
+	if h.GetRegistryType() == "none" || StandIn(h, sites) != nil {
+		return false
+	}
+	sameAddress := func(other *treev1.SiteHealth) bool { return other.GetRegistry() == h.GetRegistry() }
+	return causes.Exact(h.GetTrouble()) != causes.CauseNoAccount || workingMember(h, sites, sameAddress) == nil
+}
+
+// workingMember returns a member of a site's group that matches, answers, and can use its registry. An embedded registry does
+// not count, since each agent serves its own.
+func workingMember(h *treev1.SiteHealth, sites []*treev1.SiteHealth, match func(*treev1.SiteHealth) bool) *treev1.SiteHealth {
 	for _, other := range sites {
-		shares := slices.Contains(other.GetSharesRegistryWith(), h.GetSite()) && other.GetGroup() == h.GetGroup()
-		if shares && !states.OfSite(other).Silent() && other.GetRegistryType() != "embedded" {
+		if other == h || other.GetGroup() != h.GetGroup() || other.GetRegistryType() == "embedded" {
+			continue
+		}
+		if other.GetRegistryOk() && !states.OfSite(other).Silent() && match(other) {
 			return other
 		}
 	}

@@ -25,6 +25,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
+// CauseNoAccount is the cause of an error in All: the site has no account for its registry.
+const CauseNoAccount = "account-missing"
+
 // These causes are no errors: a site waits for something, or is meant to differ. The causes of errors are in All.
 const (
 	CauseWave      = "held-by-wave"
@@ -70,7 +73,7 @@ const (
 // widerCauses maps an exact cause to the wider one that earlier releases reported for it. Scripts and alerts know the
 // wider one, so it stays the cause in documents and metrics, and the exact one stands beside it.
 var widerCauses = map[string]string{
-	"account-missing":              "credentials",
+	CauseNoAccount:                 "credentials",
 	"blob-damaged":                 "registry-digest",
 	"certificate-ended":            "unreachable",
 	"certificate-revoked":          "unreachable",
@@ -201,7 +204,7 @@ var All = []Cause{
 	{"blob-unknown", when(opsPut, of(registry.ErrBlobUnknown)),
 		"the registry lost content that was just pushed to it",
 		"do not run the garbage collector of {registry} while images are pushed"},
-	{"account-missing", as[*noAccountError],
+	{CauseNoAccount, as[*noAccountError],
 		"the registry requires an account, but registry.username is not set",
 		"set registry.username and registry.passwordFile of {site}, and restart its agent"},
 	{"credentials", either(passwordRefused, when(opsLogin, either(of(registry.ErrUnauthorized),

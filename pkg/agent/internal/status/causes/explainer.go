@@ -143,7 +143,7 @@ func (x *Explainer) fixOf(c Cause, err error) string {
 	if fix := renameFixes[c.Name]; fix != "" && !x.Config.Headquarters() {
 		return fix
 	}
-	if c.Name == "account-missing" && x.Config.Registry.Type == registry.TypeHarbor {
+	if c.Name == CauseNoAccount && x.Config.Registry.Type == registry.TypeHarbor {
 		return "as an administrator of Harbor, run at {site}: {setup}"
 	}
 	if c.Name == "credentials" && errors.Is(err, fs.ErrPermission) {
