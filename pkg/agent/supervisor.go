@@ -233,14 +233,16 @@ func (s *Supervisor) parents() []string {
 	if a := s.Agent(); a != nil {
 		return a.Node.Above().InOrder()
 	}
-	return tree.StoredAbove(setup.ConfiguredTree(s.config.Load())).InOrder()
+	_, above := tree.StoredAddresses(setup.ConfiguredTree(s.config.Load()))
+	return above
 }
 
 // toReport is standby.Reporter.Problem.
 func (s *Supervisor) toReport() (_ *treev1.Trouble, members []string) {
 	a := s.Agent()
 	if a == nil {
-		return s.problem.Load(), tree.MemberAddressesIn(s.config.Load().DataDir)
+		members, _ = tree.StoredAddresses(setup.ConfiguredTree(s.config.Load()))
+		return s.problem.Load(), members
 	}
 	err := a.Node.DiskTrouble()
 	if err == nil {

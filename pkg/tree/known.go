@@ -32,8 +32,11 @@ func (n *Node) Above() known.Above {
 	return above
 }
 
-// StoredAbove is Node.Above for a site whose node can't start.
-func StoredAbove(cfg Config) known.Above { return openKnown(&cfg).Above() }
+// StoredAddresses returns the fabric addresses of the other members and of the groups above, as a site last knew them.
+// It is for a site whose node can't start, and does not need the raft log.
+func StoredAddresses(cfg Config) (members, above []string) {
+	return readServers(cfg.DataDir).Fabric, openKnown(&cfg).Above().InOrder()
+}
 
 // saveKnown writes the book after each change, until ctx ends.
 func (n *Node) saveKnown(ctx context.Context) {

@@ -113,10 +113,6 @@ func (n *Node) fabricAddressesOf(voters map[string]string) (addrs []string) {
 	return addrs
 }
 
-// MemberAddressesIn returns the fabric addresses of the other members, as the member with a data directory last knew them.
-// It does not need the raft log.
-func MemberAddressesIn(dataDir string) []string { return readServers(dataDir).Fabric }
-
 // isGrowing reports whether a member waits for its vote. A site that was only announced, and has never run, does not count.
 func (n *Node) isGrowing(otherVoters map[string]string) bool {
 	// While a member is replaced, raft's configuration lacks it for a moment. The catalog does not.

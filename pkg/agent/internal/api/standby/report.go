@@ -42,12 +42,22 @@ func (r *Reporter) Run(ctx context.Context) {
 		case t == nil:
 			pause = 0
 		case time.Since(last) < pause:
-		case r.report(ctx, t, members) || r.report(ctx, t, r.Parents()) && len(members) == 0: // its own root overwrites what a parent knows
+		case r.reportToAny(ctx, t, members):
 			last, pause = time.Now(), reportAgain
 		default:
 			last, pause = time.Now(), min(max(2*pause, reportPoll), reportAgain)
 		}
 	}
+}
+
+// reportToAny tells a member, or else a parent. It returns true if the report will last. What a parent knows does not if the
+// group has other members, because their root overwrites it.
+func (r *Reporter) reportToAny(ctx context.Context, t *treev1.Trouble, members []string) bool {
+	if r.report(ctx, t, members) {
+		return true
+	}
+	told := r.report(ctx, t, r.Parents())
+	return told && len(members) == 0
 }
 
 // report returns true if one of some agents has accepted the report.

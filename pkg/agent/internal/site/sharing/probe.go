@@ -70,7 +70,7 @@ func (d *Detector) writeAndAsk(ctx context.Context, members []*catalogv1.Member)
 	}
 	asking.Wait()
 
-	// A garbage collection may have removed the blob. Then it says nothing that the others lack it.
+	// A garbage collection may have removed the blob. Then its absence at the other members proves nothing.
 	_, err := d.Registry.StatBlob(ctx, registry.MarkerRepository, digest)
 	return findings, err
 }

@@ -101,7 +101,10 @@ func (d *Detector) Check(ctx context.Context) { d.CheckAfter(ctx, time.Time{}) }
 // CheckAfter is Check, but only findings after a time count. It is for a worker that has a reason to doubt them.
 func (d *Detector) CheckAfter(ctx context.Context, after time.Time) {
 	due := func(m *catalogv1.Member, f finding) bool { return !f.at.After(after) || d.isOutdated(m, f) }
-	if d.Config.Registry.Shared != "" || len(d.membersWith(due)) == 0 || d.probing.Lock(ctx) != nil {
+	if d.Config.Registry.Shared != "" || len(d.membersWith(due)) == 0 {
+		return
+	}
+	if err := d.probing.Lock(ctx); err != nil {
 		return
 	}
 	defer d.probing.Unlock()
@@ -163,7 +166,7 @@ func (d *Detector) probeDue(ctx context.Context) error {
 	}))
 }
 
-// isOutdated reports whether a member has announced a name since a finding that contradicts it. It may have got another
+// isOutdated reports whether a member has announced a new name that contradicts the finding. It may have got another
 // registry while the two could not reach each other.
 func (d *Detector) isOutdated(m *catalogv1.Member, f finding) bool {
 	sameName := d.name != "" && desired.StorageWord(m.GetShared()) == d.name

@@ -62,7 +62,7 @@ func (d *Doctor) checkMembership() Check {
 			"move 'raft' and 'store' out of its dataDir, and add it again with fanoutctl member add")
 	}
 	if members := d.unlistedMembers(); members != "" {
-		return Warn(name, "raft.members lists no other member, so with an empty dataDir this site would not find "+
+		return Warn(name, "raft.members lists no other member, so a new machine with this file would not find "+
 			"its group, and could create a second one", "set raft.members to "+members+", and restart the agent")
 	}
 	return ok(name, "a member of "+d.Config.Group)

@@ -16,7 +16,8 @@ import (
 const progressTimeout = 5 * time.Second
 
 // ProgressOf asks the root for the progress of another member with a ref. The text differs whenever there was progress;
-// it is empty if the member failed or is unreachable, or if the root can't be asked.
+// it is empty if the member failed or is unreachable, or if the root can't be asked. delivered means that the member's
+// registry has the ref.
 func (o *Overview) ProgressOf(ctx context.Context, ref catalog.Ref, site string) (progress string, delivered bool) {
 	roster := o.Node.Roster()
 	if roster.IsRoot {
