@@ -29,6 +29,7 @@ func addContext(path, server string) (name string, remove func() error, err erro
 	conf.Contexts[name] = ours
 	written, _ := conf.Marshal() // Save reports the error
 	return name, func() error {
+		userconf.MembersOf(path, name, ours).Forget()
 		if now, _ := os.ReadFile(path); bytes.Equal(now, written) {
 			if errors.Is(readErr, fs.ErrNotExist) {
 				return os.Remove(path)

@@ -59,4 +59,7 @@ func (c *MemberCache) Store(m Members) {
 }
 
 // Forget removes what was learned, if it can.
-func (c *MemberCache) Forget() { _ = os.Remove(c.path) }
+func (c *MemberCache) Forget() {
+	_ = os.Remove(c.path)
+	_ = os.Remove(filepath.Dir(c.path)) // only if no other context has a file there
+}
