@@ -290,6 +290,66 @@ func testOneHarborCopyIsNotShared(t *testing.T) {
 	a.hasNoConflicts()
 }
 
+// putProxyBefore restarts a member with an address of its own for the Harbor. The result says where that address leads.
+func (g *oneHarbor) putProxyBefore(c *site) *atomic.Pointer[world.Registry] {
+	t := c.t
+	var behind atomic.Pointer[world.Registry]
+	behind.Store(g.Registry)
+	l, err := c.host.Env().Listen("tcp", c.addr(5000))
+	must(t, err)
+	proxy := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { behind.Load().ServeHTTP(w, r) })}
+	go func() { _ = proxy.Serve(l) }()
+	t.Cleanup(func() { _ = proxy.Close() })
+	c.restartWith(g.URL, "http://"+c.addr(5000))
+	return &behind
+}
+
+// Only one member can't use the Harbor. It passes a publish on, and neither that nor a rollout waits for it.
+func TestOneHarbor_OneMemberIsCutOff(t *testing.T) { inWorld(t, testOneHarborOneMemberIsCutOff) }
+
+func testOneHarborOneMemberIsCutOff(t *testing.T) {
+	g, broken := besideOneHarbor(t, "hq"), newHarbor(t, "broken")
+	broken.AddFault(harbortest.Fault{Status: http.StatusServiceUnavailable})
+	a := g.members[0]
+	behind := g.putProxyBefore(a)
+	a.quiet("app/web:1", a.push("app/web:1", image(200, 1)))
+	behind.Store(broken)
+	digest := a.push("app/web:2", image(200, 1))
+	a.publishesCopies("app/web:2", 1)
+	a.quiet("app/web:2", digest)
+	a.promote("app/web:2", "stable", `{name: all, groups: ["**"]}`).in("succeeded", 1)
+}
+
+// The Harbor is restored from a backup that is newer than all that one member has seen, so its marker shows no loss.
+func TestOneHarbor_RestoredWhileMemberIsDown(t *testing.T) {
+	inWorld(t, testOneHarborRestoredWhileMemberIsDown)
+}
+
+func testOneHarborRestoredWhileMemberIsDown(t *testing.T) {
+	const ref = "app/web:1"
+	g, backup := besideOneHarbor(t, "hq", spec{name: "gd-a", group: "hq/gd"}), newHarbor(t, "backup")
+	a, c := g.members[0], g.members[2]
+	a.quiet(ref, a.push(ref, image(200, 1)))
+	time.Sleep(time.Minute)
+	c.stop()
+	copyImages(t, g.Registry, backup)
+	newer := a.push(ref, image(200, 1))
+	a.quiet(ref, newer)
+	time.Sleep(time.Minute)
+	for _, s := range g.members {
+		s.stop()
+	}
+	for _, s := range g.members {
+		s.restartWith(g.URL, backup.URL)
+	}
+	a.registry = backup.Client()
+	a.shows(ref, newer)
+	a.quiet(ref, newer)
+	if revision := a.agent.Node.Catalog().Position().GetRevision(); revision != 2 {
+		t.Errorf("two pushes have led to revision %d", revision)
+	}
+}
+
 // The name of a member's registry moves to an exact copy, without a restart or an outage that the agent could notice.
 func TestOneHarbor_NameMovesToCopy(t *testing.T) {
 	for _, group := range []string{"hq", "hq/gd"} {
@@ -307,14 +367,7 @@ func testOneHarborNameMovesToCopy(t *testing.T, group string) {
 	}
 	g, second := besideOneHarbor(t, group, above...), newHarbor(t, "copy")
 	hq, c := cmp.Or(g.all["hq-a"], g.members[0]), g.members[2]
-	var behind atomic.Pointer[world.Registry]
-	behind.Store(g.Registry)
-	l, err := c.host.Env().Listen("tcp", c.addr(5000))
-	must(t, err)
-	proxy := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { behind.Load().ServeHTTP(w, r) })}
-	go func() { _ = proxy.Serve(l) }()
-	t.Cleanup(func() { _ = proxy.Close() })
-	c.restartWith(g.URL, "http://"+c.addr(5000))
+	behind := g.putProxyBefore(c)
 	hq.quiet(ref, hq.push(ref, image(200, 1)))
 	time.Sleep(time.Minute)
 	hq.describesSharing("c", "a", "b") // although its address differs

@@ -133,7 +133,7 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 		Config: a.Config, Env: a.env, Registry: a.registry, Store: a.Store, Desired: a.desired, Refs: a.refs, Node: a.Node,
 		Source: source.Chain{a.content, a.sites}, Queue: a.queue, MergeInput: a.history.MergeInput,
 		Has: a.content.HasAll, AskProgress: a.overview.ProgressOf, Heavy: a.content.Heavy, Underway: underway, Deltas: a.deltas,
-		CheckSharing: a.sharing.CheckAfter, Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
+		RecheckSharing: a.sharing.Recheck, Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
 		Dates: &holds.Dates{
 			Config: a.Config, Env: a.env, Registry: a.registry, Content: a.content, Desired: a.desired, Refs: a.refs,
 			Due: queue.NewQueue(), Logger: a.Logger,

@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"slices"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -51,6 +52,8 @@ type Facts struct {
 	Shared bool
 	// UpToDate means that this site has every record that its group knows of. It counts only with Shared.
 	UpToDate bool
+	// ByMember means that another member has published Theirs from the storage that it shares with this site.
+	ByMember bool
 
 	// DisputedFor is how long the decisions on Ours have had Disputed set.
 	DisputedFor time.Duration
@@ -79,6 +82,8 @@ const (
 	HasReferrers
 	// LeftWithImage: does the repository lack the manifest that the tag signs, too?
 	LeftWithImage
+	// HasTarget: does the repository have the manifest of Theirs, under whatever tag?
+	HasTarget
 )
 
 // Next is the next step for a ref.
@@ -144,8 +149,8 @@ func Decide(f Facts) Decision {
 		d.Withdraw, d.Deletion = f.Deletion != nil, nil
 	}
 	rules := []func(){
-		d.overwritten, d.newest, d.platforms, d.expiry, d.signature, d.sweep, d.announced, d.losses, d.intact,
-		d.conflict, d.freeze, d.shared,
+		d.overwritten, d.newest, d.platforms, d.expiry, d.signature, d.sweep, d.announced, d.losses,
+		d.earlierImage, d.intact, d.conflict, d.freeze, d.shared,
 	}
 	if f.Shadow {
 		rules = []func(){d.overwritten, d.deletedUnseen, d.onlyPublish, d.sweep, d.announced, d.intact, d.byUser}
@@ -267,6 +272,43 @@ func (d *decider) losses() {
 	if listed, _ := d.ask(IsListed); listed {
 		d.Verdict = verdict(Deliver, "the tag is there, and its manifest was lost")
 		d.pause(d.DeletionTime)
+	}
+}
+
+// memberDelay is how long a site leaves a tag to the members that have seen more of it. It covers the time in which they
+// notice a restore, and take a delivery over.
+const memberDelay = 2 * time.Minute
+
+// earlierImage decides about a shared storage that shows an earlier image, where this site has never seen the one that another
+// member has published. Either somebody has pushed the earlier image again, or the storage was restored from a backup. This
+// site's marker can't tell, since the backup may be newer than all that the site has seen.
+func (d *decider) earlierImage() {
+	ours, t := d.Ours.Digest, d.Theirs
+	unseen := d.ByMember && !d.TheirsShown && d.BaseRevision < t.GetRevision()
+	earlier := ours == d.Base.Digest || slices.Contains(t.GetHistory(), ours)
+	if !unseen || !earlier || ours == "" {
+		return
+	}
+	withoutBase := d.Action == Deliver && !d.Base.Known && ours != catalog.TagDigest(t)
+	mayPublish := d.PublishMatch && !d.Distrusted
+	if d.Action != Publish && !(withoutBase && mayPublish) {
+		return
+	}
+
+	d.Verdict = verdict(Publish, "pushed here")
+	if notified := known(d.PushedAt) && !d.surelyBefore(latestPush(t)); notified {
+		return
+	}
+	if d.live() {
+		// A push leaves the image that it replaces in the repository.
+		if has, _ := d.ask(HasTarget); !has {
+			d.Verdict = verdict(Deliver, "the registry was wiped or restored")
+			return
+		}
+	}
+	d.Disputed = true
+	if d.DisputedFor < memberDelay {
+		d.Next = StandBy
 	}
 }
 

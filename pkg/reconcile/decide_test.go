@@ -47,6 +47,8 @@ var decideWords = map[string]func(*reconcile.Facts){
 	"only":          func(f *reconcile.Facts) { f.Only = true },
 	"live":          func(f *reconcile.Facts) { f.Live = true },
 	"shared":        func(f *reconcile.Facts) { f.Shared = true },
+	"by-member":     func(f *reconcile.Facts) { f.Shared, f.Own, f.ByMember = true, true, true },
+	"2m":            func(f *reconcile.Facts) { f.DisputedFor = 2 * time.Minute },
 	"up-to-date":    func(f *reconcile.Facts) { f.UpToDate = true },
 	"1s":            func(f *reconcile.Facts) { f.DisputedFor = time.Second },
 	"4s":            func(f *reconcile.Facts) { f.DisputedFor = 4 * time.Second },
@@ -56,7 +58,7 @@ var (
 	// An answer is written as +name or -name.
 	questionNames = []string{
 		reconcile.HasPlatforms: "platforms", reconcile.IsListed: "listed", reconcile.IsIntact: "intact",
-		reconcile.ChangedByUser: "user", reconcile.HasReferrers: "referrers",
+		reconcile.ChangedByUser: "user", reconcile.HasReferrers: "referrers", reconcile.HasTarget: "target",
 	}
 	nextNames = []string{
 		reconcile.Act: "act", reconcile.Ask: "ask", reconcile.Requeue: "requeue", reconcile.Pause: "pause",
@@ -191,6 +193,17 @@ func TestDecide(t *testing.T) {
 			{"frozen below X", "act deliver"},
 			{"frozen incomplete behind", "act deliver"},
 			{"frozen X +intact", "act publish"},
+		},
+		"an earlier image in a shared storage": {
+			{"by-member H behind", "ask target"},
+			{"by-member H behind -target", "act deliver moves turn"},
+			{"by-member H behind +target", "stand-by publish disputed"},
+			{"by-member H behind +target 2m +intact", "act publish disputed"},
+			{"by-member H behind notified +intact", "act publish"},
+			{"by-member H no-base notified +intact", "act publish"},
+			{"by-member H no-base +target", "stand-by publish disputed"},
+			{"by-member H +intact", "act publish"},
+			{"by-member X behind +intact", "act publish"},
 		},
 		"shared storage": {
 			{"shared H behind", "act deliver moves turn"},

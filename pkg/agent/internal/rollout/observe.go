@@ -72,7 +72,7 @@ func NewObserver(
 		other[g] = v.Other != nil && v.Other(g)
 	}
 	for _, h := range v.Sites {
-		if status.CountsInRollouts(h, v.Sites) && isListed(o.groups[h.GetGroup()], h.GetSite()) {
+		if g := o.groups[h.GetGroup()]; status.CountsInRollouts(h, g, v.Sites) && isListed(g, h.GetSite()) {
 			o.sites[h.GetGroup()] = append(o.sites[h.GetGroup()], h)
 		}
 	}

@@ -1,12 +1,16 @@
 package status
 
 import (
+	"net"
+	"net/url"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/hosts"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -14,34 +18,49 @@ import (
 
 // StandIn returns the member whose report counts for a site that does not answer or can't use its registry, because both use
 // the same one. It returns nil if there is none, or if the site needs none.
-func StandIn(h *treev1.SiteHealth, sites []*treev1.SiteHealth) *treev1.SiteHealth {
-	silent := states.OfSite(h).Silent()
-	if !silent && h.GetRegistryFailingSince() == nil {
+func StandIn(h *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1.SiteHealth) *treev1.SiteHealth {
+	if !states.OfSite(h).Silent() && h.GetRegistryFailingSince() == nil {
 		return nil
 	}
 	return workingMember(h, sites, func(other *treev1.SiteHealth) bool {
-		// Under another address, the site may have its own server for the shared storage, and that one has failed.
-		mayServe := silent || other.GetRegistry() == h.GetRegistry()
-		return mayServe && slices.Contains(other.GetSharesRegistryWith(), h.GetSite())
+		// A probe proves one storage. The site may have its own server for that, which has failed with it. A Harbor has one
+		// address for its clients, however the agents reach it.
+		stillServes := other.GetRegistryType() == "harbor" || hasSameServer(h, other, group)
+		return stillServes && slices.Contains(other.GetSharesRegistryWith(), h.GetSite())
+	})
+}
+
+// hasSameServer reports whether the URLs of two members' registries lead to one server. The URL of h is taken from its group,
+// since h may not have reported to this root.
+func hasSameServer(h, other *treev1.SiteHealth, group *treev1.GroupHealth) bool {
+	registry, err := url.Parse(other.GetRegistry())
+	if err != nil {
+		return false
+	}
+	machine, _, _ := net.SplitHostPort(other.GetFabricAddress())
+	if onEachMachine := !hosts.Remote(registry.Hostname()) && hosts.Remote(machine); onEachMachine {
+		return false
+	}
+	return slices.ContainsFunc(group.GetSites(), func(s *catalogv1.GroupSite) bool {
+		return s.GetSite() == h.GetSite() && slices.Contains(s.GetRegistryUrls(), other.GetRegistry())
 	})
 }
 
 // CountsInRollouts reports whether a rollout waits for a site. It does not for one that has a StandIn. Neither does it for a
 // member that has joined beside the registry of another one, and has no account yet: until somebody runs 'harbor setup'
 // there, each rollout would fail.
-func CountsInRollouts(h *treev1.SiteHealth, sites []*treev1.SiteHealth) bool {
-	if h.GetRegistryType() == "none" || StandIn(h, sites) != nil {
+func CountsInRollouts(h *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1.SiteHealth) bool {
+	if h.GetRegistryType() == "none" || StandIn(h, group, sites) != nil {
 		return false
 	}
-	sameAddress := func(other *treev1.SiteHealth) bool { return other.GetRegistry() == h.GetRegistry() }
-	return causes.Exact(h.GetTrouble()) != causes.CauseNoAccount || workingMember(h, sites, sameAddress) == nil
+	sameServer := func(other *treev1.SiteHealth) bool { return hasSameServer(h, other, group) }
+	return causes.Exact(h.GetTrouble()) != causes.CauseNoAccount || workingMember(h, sites, sameServer) == nil
 }
 
-// workingMember returns a member of a site's group that matches, answers, and can use its registry. An embedded registry does
-// not count, since each agent serves its own.
+// workingMember returns a member of a site's group that matches, answers, and can use its registry.
 func workingMember(h *treev1.SiteHealth, sites []*treev1.SiteHealth, match func(*treev1.SiteHealth) bool) *treev1.SiteHealth {
 	for _, other := range sites {
-		if other == h || other.GetGroup() != h.GetGroup() || other.GetRegistryType() == "embedded" {
+		if other == h || other.GetGroup() != h.GetGroup() {
 			continue
 		}
 		if other.GetRegistryOk() && !states.OfSite(other).Silent() && match(other) {

@@ -69,6 +69,11 @@ func (t *Table) Unpublished(group string) *treev1.Unpublished {
 			}
 		}
 	}
+	for _, r := range out.Unread {
+		if slices.Contains(covered, r.GetSite()) && !r.GetPolled() { // the other member knows better what is unpublished
+			out.Refs = slices.DeleteFunc(out.Refs, func(p *treev1.PendingRef) bool { return p.GetSite() == r.GetSite() })
+		}
+	}
 	out.Unread = slices.DeleteFunc(out.Unread, func(r *treev1.UnreadRegistry) bool { return slices.Contains(covered, r.GetSite()) })
 	slices.SortFunc(out.Unread, func(x, y *treev1.UnreadRegistry) int {
 		return strings.Compare(x.GetSite(), y.GetSite())

@@ -62,6 +62,19 @@ func (s *Base) whyUnavailable(ctx context.Context, confirm bool) string {
 	return wording.Of(s.Node.CheckRoles())
 }
 
+// otherReader returns another member that can use this one's registry, and whether this one can, as far as the root knows.
+// It names none for a call that was forwarded already.
+func (s *Base) otherReader(ctx context.Context) (site string, worksHere bool) {
+	for _, m := range s.Node.Roster().Sharing {
+		if m.Site == s.Config.Site {
+			worksHere = true
+		} else if site == "" && !peers.Forwarded(ctx) {
+			site = m.Site
+		}
+	}
+	return site, worksHere
+}
+
 // mayBePushedElsewhere reports whether this member's image could be mistaken for the push that a caller means.
 func mayBePushedElsewhere(ctx context.Context, req *adminv1.PublishRequest) bool {
 	knowsImage := req.GetResumed() || wantedDigest(req) != ""

@@ -123,14 +123,20 @@ func (s *PublishHandlers) publishTag(
 	req *adminv1.PublishRequest, ref catalog.Ref, actor string, stream grpc.ServerStreamingServer[adminv1.PublishResponse],
 ) error {
 	ctx := stream.Context()
+	relay := func(site string) error {
+		from, err := s.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, actor), req)
+		return route.Relay(from, err, stream.Send)
+	}
+	if other, worksHere := s.otherReader(ctx); other != "" && !worksHere {
+		return relay(other)
+	}
 	if mayBePushedElsewhere(ctx, req) {
 		site, err := s.findPush(ctx, ref, actor)
 		if err != nil {
 			return err
 		}
 		if site != "" {
-			from, err := s.Router.Site(ctx, site).Publish(peers.OnBehalf(ctx, actor), req)
-			return route.Relay(from, err, stream.Send)
+			return relay(site)
 		}
 	}
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
@@ -139,6 +145,9 @@ func (s *PublishHandlers) publishTag(
 		return s.publishElsewhere(req, ref, actor, stream, err)
 	}
 	if err != nil {
+		if other, _ := s.otherReader(ctx); other != "" { // this member may have lost its way to the registry just now
+			return relay(other)
+		}
 		return err
 	}
 	s.Tracer.LinkTrace(ctx, ref, rec)

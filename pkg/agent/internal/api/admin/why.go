@@ -21,7 +21,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
-	verdicts "github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -116,7 +115,7 @@ func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor s
 		view = s.Node.Health(ref)
 	}
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.New(s.Env.Now())}
-	sh = cmp.Or(verdicts.StandIn(sh, view.Sites), sh)
+	sh = overview.ReportFor(view, sh)
 	groups := s.Diagnosis.Route(view, sh.GetGroup())
 	resp.Hops, resp.Notes = s.hops(ctx, view, groups, sh, ref, record, actor)
 	s.addTransfer(resp.Hops)

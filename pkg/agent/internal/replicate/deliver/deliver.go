@@ -43,12 +43,12 @@ type Deliverer struct {
 	Has func(ctx context.Context, repo, digest string) bool
 	// AskProgress returns the state of a ref at another member, or "". Only a shared storage needs it.
 	AskProgress func(ctx context.Context, ref catalog.Ref, site string) (progress string, delivered bool)
-	// CheckSharing finds out again which members share the storage, unless that was done after a time.
-	CheckSharing func(ctx context.Context, after time.Time)
-	Deltas       Deltas       // may be nil
-	Heavy        source.Heavy // bounds the large manifests in memory
-	Underway     *Underway
-	Dates        *holds.Dates
+	// RecheckSharing finds out again which members share the storage.
+	RecheckSharing func(context.Context)
+	Deltas         Deltas       // may be nil
+	Heavy          source.Heavy // bounds the large manifests in memory
+	Underway       *Underway
+	Dates          *holds.Dates
 
 	Counts *telemetry.Counts
 	Events *telemetry.Events

@@ -2,7 +2,6 @@ package deliver
 
 import (
 	"context"
-	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -11,9 +10,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
-
-// doubtEvery is the least time between two probes that waiting refs cause.
-const doubtEvery = 20 * time.Second
 
 // CheckTurn returns a *refs.Wait if another member should deliver a record to the shared storage.
 func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) error {
@@ -27,7 +23,7 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 	progress := func() string {
 		text, delivered := dr.AskProgress(ctx, ref, first)
 		if delivered { // but not to this registry, so one of the two may have been replaced
-			dr.CheckSharing(ctx, time.Now().Add(-doubtEvery))
+			dr.RecheckSharing(ctx)
 		}
 		return text
 	}

@@ -71,6 +71,7 @@ func (k *Keeper) gather(f *facts, observed string) {
 		Incomplete:     k.Refs.IsIncomplete(f.ref, observed),
 
 		Shared:            k.Desired.Shared(),
+		ByMember:          k.Desired.SharesWith(f.wanted.GetOrigin()),
 		DisputedFor:       k.Refs.DisputedFor(f.ref, observed),
 		NotificationDelay: history.NotificationDelay, DeletionTime: DeletionTime, RecordDelay: recordDelay,
 	}
@@ -134,16 +135,24 @@ func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bo
 		}
 		return k.History.LeftContent(ctx, f.wanted)
 	case reconcile.LeftWithImage:
-		image, err := k.Registry.Observe(ctx, catalog.Ref{Repository: f.ref.Repository, Tag: catalog.SignedDigest(f.ref.Tag)})
-		if errors.Is(err, registry.ErrPullRule) {
-			return false, nil
-		}
-		return image == "", err
+		has, err := k.hasManifest(ctx, f.ref.Repository, catalog.SignedDigest(f.ref.Tag))
+		return !has, err
+	case reconcile.HasTarget:
+		return k.hasManifest(ctx, f.ref.Repository, catalog.TagDigest(f.wanted))
 	case reconcile.HasReferrers:
 		unlisted, err := k.Publisher.UnlistedReferrers(ctx, f.ref, f.wanted)
 		return len(unlisted) == 0, err
 	}
 	return false, fmt.Errorf("unknown question %d about %s", q, f.ref)
+}
+
+// hasManifest reports whether a repository has a manifest, even if the registry refuses to serve it.
+func (k *Keeper) hasManifest(ctx context.Context, repo, digest string) (bool, error) {
+	shown, err := k.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: digest})
+	if errors.Is(err, registry.ErrPullRule) {
+		return true, nil
+	}
+	return shown != "", err
 }
 
 // showsNewer reports whether the registry still shows something that was published from it later than a record. Then

@@ -98,7 +98,7 @@ type Publisher interface {
 // Sharing finds out which members use this registry, too. *sharing.Detector implements it.
 type Sharing interface {
 	Check(context.Context)
-	CheckAfter(context.Context, time.Time)
+	Recheck(context.Context)
 }
 
 // Announcements are the changes that the registry has reported and does not show yet.

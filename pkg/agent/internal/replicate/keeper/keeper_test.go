@@ -78,8 +78,8 @@ func withSite(t *testing.T, test func(*testing.T, *site)) {
 	})
 }
 
-func (s *site) Check(context.Context)                 {}
-func (s *site) CheckAfter(context.Context, time.Time) {}
+func (s *site) Check(context.Context)   {}
+func (s *site) Recheck(context.Context) {}
 
 func (s *site) must(err error) {
 	s.t.Helper()

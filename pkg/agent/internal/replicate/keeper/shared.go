@@ -21,7 +21,7 @@ func (k *Keeper) checkSharing(ctx context.Context, f *facts, observed string) {
 	// older image again. Or this agent now talks to a copy of the registry, and must not publish that image.
 	unchanged := observed != "" && observed == f.state.Base && observed != catalog.TagDigest(f.wanted)
 	if unchanged && k.Desired.SharesWith(f.wanted.GetOrigin()) {
-		k.Sharing.CheckAfter(ctx, time.Now())
+		k.Sharing.Recheck(ctx)
 	}
 }
 

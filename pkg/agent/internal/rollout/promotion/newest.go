@@ -197,7 +197,7 @@ func (pl *Planner) judgeSilent(p promotable, site string, err error, found bool)
 	}
 	why := fmt.Sprintf("%s can't say whether a newer %s was pushed there: %s", site, p.ref, wording.Of(err))
 	_, rec := pl.Desired.Record(p.ref)
-	if found || pl.publishedAfterLoss(rec, site) {
+	if found || pl.publishedAfterLoss(rec, site) || pl.Desired.ProbablySharesWith(site) {
 		return why, nil
 	}
 	return "", status.Errorf(codes.FailedPrecondition, "%s%s", why, pl.offerPublished(p))

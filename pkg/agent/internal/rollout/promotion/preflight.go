@@ -62,7 +62,7 @@ func (pl *Planner) Preflight(ctx context.Context, r *catalogv1.Rollout, actor st
 	takeovers, watching := catalog.Takeovers(snap.Access()), map[string]string{}
 	for _, h := range view.Sites {
 		wave, in := waves[h.GetGroup()]
-		if !in || !verdicts.CountsInRollouts(h, view.Sites) {
+		if !in || !verdicts.CountsInRollouts(h, view.Group(h.GetGroup()), view.Sites) {
 			continue
 		}
 		site := &adminv1.PreflightSite{

@@ -65,7 +65,8 @@ func (v *View) Storage(site string) string {
 }
 
 // ProbablySharesWith reports whether a member that could not be asked has the same address for its registry as one that
-// shares this site's. It is down or older, or has no account yet. That is no proof, so no tag may depend on it.
+// shares this site's. It is down or older, or has no account yet. That is no proof, so it only keeps commands from
+// waiting for that member.
 func (v *View) ProbablySharesWith(site string) bool {
 	snap := v.Catalog()
 	m := snap.Member(site)

@@ -39,6 +39,8 @@ const (
 	nameKey = "shared-storage"
 	// pollEvery is how often Run looks for something to do. That costs no request.
 	pollEvery = time.Second
+	// recheckEvery is the least time between two probes of Recheck, however many tags cause a doubt.
+	recheckEvery = 20 * time.Second
 	// maxWritePause bounds the pause after the registry has refused the blob.
 	maxWritePause = time.Minute
 	// maxAskPause bounds the pause after a member has not answered. It is long because each probe leaves a blob, and
@@ -96,10 +98,12 @@ func Open(deps Deps) (*Detector, error) {
 
 // Check probes unless all members were asked. A worker calls it before it decides about a tag. If the registry refuses
 // the blob, the worker continues with the name that is known: a full registry must still have its old tags removed.
-func (d *Detector) Check(ctx context.Context) { d.CheckAfter(ctx, time.Time{}) }
+func (d *Detector) Check(ctx context.Context) { d.checkAfter(ctx, time.Time{}) }
 
-// CheckAfter is Check, but only findings after a time count. It is for a worker that has a reason to doubt them.
-func (d *Detector) CheckAfter(ctx context.Context, after time.Time) {
+// Recheck is Check for a worker that has a reason to doubt the findings. Only recent ones count.
+func (d *Detector) Recheck(ctx context.Context) { d.checkAfter(ctx, time.Now().Add(-recheckEvery)) }
+
+func (d *Detector) checkAfter(ctx context.Context, after time.Time) {
 	due := func(m *catalogv1.Member, f finding) bool { return !f.at.After(after) || d.isOutdated(m, f) }
 	if d.Config.Registry.Shared != "" || len(d.membersWith(due)) == 0 {
 		return
@@ -124,15 +128,19 @@ func (d *Detector) Forget() {
 	d.announce()
 }
 
-// Problem returns why this member can't find out whether it shares its registry, or nil.
-func (d *Detector) Problem() error {
-	unknown := d.membersWith(func(_ *catalogv1.Member, f finding) bool { return f.member == nil })
-	if d.Config.Registry.Shared != "" || len(unknown) == 0 {
-		return nil
+// Unknown returns the running members of which it is not known whether they use this registry. writeErr is set if that is
+// because the registry has refused the blob.
+func (d *Detector) Unknown() (sites []string, writeErr error) {
+	for _, m := range d.membersWith(func(m *catalogv1.Member, f finding) bool { return f.member == nil && d.isConnected(m) }) {
+		hasOwn := m.GetRegistryType() == "embedded"
+		named := d.Desired.SharesWith(m.GetSite()) || m.GetShared() != "" && d.Config.Registry.Shared != ""
+		if !hasOwn && !named {
+			sites = append(sites, m.GetSite())
+		}
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.writeErr
+	return sites, d.writeErr
 }
 
 // Run probes without a worker, repeats the probes that had no result, and stores the name. It ends with ctx. The member must

@@ -12,6 +12,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/pasted"
 	"github.com/fanout-io/fanout/internal/names/states"
@@ -198,12 +199,15 @@ func (o *Overview) count(list []*catalogv1.Record) map[*catalogv1.Record]count {
 	}
 	view := o.Node.Health(refs...)
 	fabric := o.Fabric(view)
+	var reports []*treev1.SiteHealth
+	for _, h := range view.Sites {
+		if h.GetRegistryType() != "none" {
+			reports = append(reports, ReportFor(view, h))
+		}
+	}
 	for i, rec := range list {
 		var c count
-		for _, h := range view.Sites {
-			if h.GetRegistryType() == "none" {
-				continue
-			}
+		for _, h := range reports {
 			switch fabric.At(h, refs[i], rec).State {
 			case states.Unsubscribed, states.Expired:
 				continue

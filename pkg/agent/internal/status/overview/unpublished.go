@@ -28,7 +28,7 @@ const (
 func (o *Overview) UnpublishedPushes(known tree.HealthView) (list []*treev1.PendingRef, total uint64) {
 	if o.Config.Headquarters() {
 		for _, h := range known.Sites {
-			if h.GetUnpublished() == 0 || h.GetGroup() != o.Config.Group {
+			if h.GetUnpublished() == 0 || h.GetGroup() != o.Config.Group || ReportFor(known, h) != h {
 				continue
 			}
 			total += h.GetUnpublished()
@@ -51,7 +51,7 @@ func (o *Overview) UnpublishedPushes(known tree.HealthView) (list []*treev1.Pend
 func (o *Overview) UnpublishedPushesOf(known tree.HealthView, ref catalog.Ref) (list []*treev1.PendingRef) {
 	if o.Config.Headquarters() {
 		for _, h := range known.Sites {
-			if p := known.Pending(h.GetSite(), ref); tree.Unpublished(p) {
+			if p := known.Pending(h.GetSite(), ref); tree.Unpublished(p) && ReportFor(known, h) == h {
 				list = append(list, p)
 			}
 		}

@@ -70,11 +70,16 @@ func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv
 		if h.GetRegistryType() == "none" {
 			continue
 		}
-		s := o.siteRef(view, cmp.Or(status.StandIn(h, view.Sites), h), ref, rec, again)
+		s := o.siteRef(view, ReportFor(view, h), ref, rec, again)
 		s.Site = h.GetSite()
 		refs = append(refs, s)
 	}
 	return refs
+}
+
+// ReportFor returns the report that counts for a site's registry: its own, or that of its status.StandIn.
+func ReportFor(view tree.HealthView, h *treev1.SiteHealth) *treev1.SiteHealth {
+	return cmp.Or(status.StandIn(h, view.Group(h.GetGroup()), view.Sites), h)
 }
 
 // Again returns how the newest release of a record comes to groups that did not get it. It is found out when it is needed, and
