@@ -14,7 +14,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -106,14 +105,21 @@ func callIn(pid int, fn func() error) error {
 		return err
 	}
 	defer ns.Close()
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		runtime.LockOSThread() // never unlocked, so the thread ends with the goroutine
-		if err = unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err == nil {
-			err = fn()
-		}
-	})
-	wg.Wait()
+
+	// The thread must return, and not end: the agents that other tests have started from it would get their Pdeathsig.
+	runtime.LockOSThread()
+	home, err := os.Open("/proc/thread-self/ns/net")
+	if err != nil {
+		return err
+	}
+	defer home.Close()
+	if err = unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err == nil {
+		err = fn()
+	}
+	if err := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); err != nil {
+		return err
+	}
+	runtime.UnlockOSThread()
 	return err
 }
 
