@@ -339,9 +339,15 @@ func testOneHarborRestoredWhileMemberIsDown(t *testing.T) {
 	for _, s := range g.members {
 		s.stop()
 	}
+	writable := backup.AddFault(harbortest.Fault{Match: harbortest.On("PUT", "app/web"), Status: http.StatusServiceUnavailable})
 	for _, s := range g.members {
 		s.restartWith(g.URL, backup.URL)
 	}
+	c.ready()
+	if look, err := c.agent.admin.Look(t.Context(), ref); err != nil || look.GetFound() != "nothing" {
+		t.Errorf("a promotion would take the image of the backup for a push: %v, %v", look, err)
+	}
+	writable()
 	a.registry = backup.Client()
 	a.shows(ref, newer)
 	a.quiet(ref, newer)

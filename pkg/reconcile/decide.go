@@ -53,7 +53,8 @@ type Facts struct {
 	// UpToDate means that this site has every record that its group knows of. It counts only with Shared.
 	UpToDate bool
 	// ByMember means that another member has published Theirs from the storage that it shares with this site.
-	ByMember bool
+	// MemberWorks means that this member runs, and can use the storage.
+	ByMember, MemberWorks bool
 
 	// DisputedFor is how long the decisions on Ours have had Disputed set.
 	DisputedFor time.Duration
@@ -295,8 +296,8 @@ func (d *decider) earlierImage() {
 		return
 	}
 
-	d.Verdict = verdict(Publish, "pushed here")
 	if notified := known(d.PushedAt) && !d.surelyBefore(latestPush(t)); notified {
+		d.Verdict = verdict(Publish, "pushed here")
 		return
 	}
 	if d.live() {
@@ -307,7 +308,7 @@ func (d *decider) earlierImage() {
 		}
 	}
 	d.Disputed = true
-	if d.DisputedFor < memberDelay {
+	if d.MemberWorks || d.DisputedFor < memberDelay { // the marker of that member can tell
 		d.Next = StandBy
 	}
 }

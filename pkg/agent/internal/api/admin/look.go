@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
@@ -95,6 +96,15 @@ func (s *PublishHandlers) judge(ctx context.Context, ref catalog.Ref) (string, r
 	in.Distrusted = s.History.Distrusted(ref, st, digest)
 	if rec == nil {
 		in.Existing = false // the user names it
+	}
+	// This member's marker may have missed a restore of a shared registry. A worker would ask the same question.
+	facts := reconcile.Facts{Input: in, ByMember: s.Desired.SharesWith(rec.GetOrigin())}
+	if reconcile.Decide(facts).Question == reconcile.HasTarget {
+		has, err := keeper.HasManifest(ctx, s.Registry, ref.Repository, catalog.TagDigest(rec))
+		if err != nil {
+			return "", reconcile.Verdict{}, err
+		}
+		in.Distrusted = !has
 	}
 	return digest, reconcile.Merge(in), nil
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -16,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 // DeletionTime is how long a registry may take to delete a tag. It does so in steps, and may list the tag
@@ -95,6 +97,7 @@ func (k *Keeper) gather(f *facts, observed string) {
 	if f.Shared {
 		roster := k.Node.Roster()
 		f.UpToDate = roster.Root != "" && snap.Position().GetRevision() >= roster.Head
+		f.MemberWorks = slices.ContainsFunc(roster.Sharing, func(m tree.Peer) bool { return m.Site == f.wanted.GetOrigin() })
 	}
 }
 
@@ -135,10 +138,10 @@ func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bo
 		}
 		return k.History.LeftContent(ctx, f.wanted)
 	case reconcile.LeftWithImage:
-		has, err := k.hasManifest(ctx, f.ref.Repository, catalog.SignedDigest(f.ref.Tag))
+		has, err := HasManifest(ctx, k.Registry, f.ref.Repository, catalog.SignedDigest(f.ref.Tag))
 		return !has, err
 	case reconcile.HasTarget:
-		return k.hasManifest(ctx, f.ref.Repository, catalog.TagDigest(f.wanted))
+		return HasManifest(ctx, k.Registry, f.ref.Repository, catalog.TagDigest(f.wanted))
 	case reconcile.HasReferrers:
 		unlisted, err := k.Publisher.UnlistedReferrers(ctx, f.ref, f.wanted)
 		return len(unlisted) == 0, err
@@ -146,9 +149,9 @@ func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bo
 	return false, fmt.Errorf("unknown question %d about %s", q, f.ref)
 }
 
-// hasManifest reports whether a repository has a manifest, even if the registry refuses to serve it.
-func (k *Keeper) hasManifest(ctx context.Context, repo, digest string) (bool, error) {
-	shown, err := k.Registry.Observe(ctx, catalog.Ref{Repository: repo, Tag: digest})
+// HasManifest reports whether a repository has a manifest, even if the registry refuses to serve it.
+func HasManifest(ctx context.Context, r Registry, repo, digest string) (bool, error) {
+	shown, err := r.Observe(ctx, catalog.Ref{Repository: repo, Tag: digest})
 	if errors.Is(err, registry.ErrPullRule) {
 		return true, nil
 	}
