@@ -418,6 +418,15 @@ func testOneHarborProvince(t *testing.T) {
 		hq.where("app/web:2", s.name, func(w view.Site) error { return says(w.Cause, "quota") })
 		hq.whySays("app/web:2", s.name, "quota")
 	}
+	rollout := hq.promote("app/web:2", "stable", `{name: all, groups: ["**"]}`)
+	eventually(t, "the rollout gives that reason for each member", func() (err error) {
+		for _, s := range hq.agent.overview.RolloutSites(t.Context(), false, hq.agent.Node.Catalog().Rollout(rollout.id)) {
+			if s.GetGroup() == "hq/gd" {
+				err = errors.Join(err, says(s.GetRefs()[0].GetTrouble().GetCause(), "quota"))
+			}
+		}
+		return err
+	})
 	if took := time.Since(began); took > 15*time.Second {
 		t.Errorf("all members gave the reason only after %s, when they had tried it themselves", took)
 	}
