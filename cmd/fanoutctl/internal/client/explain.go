@@ -97,6 +97,7 @@ func (m *member) unreachable(server string, err error) error {
 		other     *userconf.OtherAgentError
 		stranger  *otherGroupError
 	)
+	handshakeFailed := errors.Is(cause, callerr.ErrClosed) || errors.Is(cause, callerr.ErrProtocol)
 	switch {
 	case errors.As(cause, &stranger):
 		return problem(stranger.Error(), "All addresses must be those of one group's members.")
@@ -104,7 +105,7 @@ func (m *member) unreachable(server string, err error) error {
 		return problem(other.Error(), other.Fix())
 	case errors.Is(cause, proxydial.ErrProxy):
 		return problem("can't reach the agent at "+server+": "+said, "Check the address, and HTTPS_PROXY and NO_PROXY. The proxy must allow CONNECT to that port.")
-	case plain && (errors.Is(cause, callerr.ErrClosed) || errors.Is(cause, callerr.ErrProtocol)) && m.wantsTLS():
+	case plain && handshakeFailed && m.wantsTLS():
 		return problem("the agent at "+server+" requires TLS", "Set --tls-cert, --tls-key and --tls-ca, or use a context that has them (fanoutctl config set).")
 	case errors.Is(cause, callerr.ErrSilent):
 		return problem(fmt.Sprintf("%s accepts connections, but did not respond like an agent within %s", server, m.cfg.ConnectTimeout), "Check that this is the fabric.listen address of fanoutd. If it is, fanoutd may be stuck.")

@@ -203,7 +203,9 @@ func (s *Setup) correctAccount(ctx context.Context, x *account, missing []harbor
 		r.Description = sharedDescription
 		s.note("Another site has created the account. It %s marked as shared, so that no site deletes it or changes its password.", now)
 	}
-	if len(missing)+len(revoked) == 0 && !borrowed && !r.Disable && !r.ExpiresSoon() {
+	rightsMatch := len(missing)+len(revoked) == 0
+	staysEnabled := !r.Disable && !r.ExpiresSoon()
+	if rightsMatch && staysEnabled && !borrowed {
 		return harbor.Unchanged, nil
 	}
 	if !s.opts.DryRun {

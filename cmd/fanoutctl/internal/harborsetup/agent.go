@@ -101,8 +101,8 @@ func (a agent) owns(r *harbor.Robot) bool {
 
 // borrows reports whether the agent has the password of an account that another site takes for its own.
 func (a agent) borrows(x *account) bool {
-	ofOneSite := strings.HasPrefix(x.robot.Description, sharedDescription+" at ")
-	return a.config.Site != "" && x.works() && ofOneSite && !a.owns(x.robot)
+	ofOtherSite := strings.HasPrefix(x.robot.Description, sharedDescription+" at ") && !a.owns(x.robot)
+	return a.config.Site != "" && x.works() && ofOtherSite
 }
 
 // chooseAccount returns the site's account among those that it can have. It prefers one that works, then one

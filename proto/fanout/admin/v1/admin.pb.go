@@ -4372,7 +4372,7 @@ func (x *MemberInfo) GetLevel() uint32 {
 	return 0
 }
 
-// VersionRequest is empty.
+// VersionRequest says what to report besides the version.
 type VersionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// members asks for member_addresses and unavailable, with which a client chooses a member of the group.

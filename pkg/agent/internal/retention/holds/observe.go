@@ -149,8 +149,11 @@ func (r *Reconciler) SeeTag(ctx context.Context, ref catalog.Ref, read func() (s
 	if !isDateTag(ref.Tag) {
 		start := hold{repo: ref.Repository, digest: "sha256:" + strings.TrimPrefix(ref.Tag, registry.HoldPrefix)}
 		noted, err := r.Registry.Store.HasValues(start.unknownKey())
-		if err != nil || noted || r.Registry.HasHoldTag(ref) || r.Desired.SharesDifferently() || !r.inCatalog(ref.Repository) {
+		if err != nil || noted || r.Registry.HasHoldTag(ref) {
 			return err
+		}
+		if ofOtherAgent := r.Desired.SharesDifferently() || !r.inCatalog(ref.Repository); ofOtherAgent {
+			return nil
 		}
 	}
 	digest, err := read()

@@ -140,11 +140,20 @@ func (p *pass) complete(h hold) (facts, error) {
 	f.private, f.needed, f.belongsPrivate = h.private, stage.NeedsHold(), p.Refs.BelongsPrivate(stage)
 	if f.sighting == seenAgain {
 		f.replaced = !h.private && p.Registry.LocationOf(h.repo, h.digest) != h.repo
-		// Members that share a storage in the same way need the same holds, so each removes those of one that is gone.
-		f.claimed = p.Desired.SharesDifferently() || !h.private && p.Desired.Shadows(h.repo) ||
-			!f.replaced && p.lost[hold{repo: h.repo, digest: h.digest}] || !p.hasNewestCatalog() || !p.alone()
+		f.claimed = p.othersMayNeed(h, f.replaced)
 	}
 	return f, err
+}
+
+// othersMayNeed reports whether another agent may need a hold that this site has not put. Members that share a storage in
+// the same way need the same holds, so each removes those of one that is gone.
+func (p *pass) othersMayNeed(h hold, replaced bool) bool {
+	onlyWatched := !h.private && p.Desired.Shadows(h.repo)
+	lostConflict := !replaced && p.lost[hold{repo: h.repo, digest: h.digest}]
+	if p.Desired.SharesDifferently() || onlyWatched || lostConflict {
+		return true
+	}
+	return !p.hasNewestCatalog() || !p.alone()
 }
 
 // put puts a hold that was never put, or has a worker put a lost one again, since it may have to fetch the image. The

@@ -213,7 +213,8 @@ func (pl *Planner) publishedAfterLoss(rec *catalogv1.Record, site string) bool {
 	h := overview.FindSite(pl.Node.Health(), site)
 	neverReported := states.OfSite(h).Silent()
 	elected := pl.Node.RootSince()
-	return neverReported && !elected.IsZero() && !published.Before(elected) && rec.GetOrigin() != site
+	sinceElection := !elected.IsZero() && !published.Before(elected)
+	return neverReported && sinceElection && rec.GetOrigin() != site
 }
 
 // lostSince returns since when a member is away or can't read its registry; zero if it can, or if that is not known.
