@@ -142,14 +142,17 @@ func testOneHarborOverwritesNoPush(t *testing.T) {
 	}
 	pipelines.Wait()
 	fast()
-	for i, digest := range last {
+	time.Sleep(30 * time.Second) // longer than a member waits before it takes a delivery over
+	for i := range last {
 		ref := fmt.Sprint("app/web:", i)
-		a.quiet(ref, digest)
 		for _, w := range g.TagWrites(ref) {
 			if w.By != "docker" {
 				t.Errorf("%s has written %s", w.By, ref)
 			}
 		}
+	}
+	for i, digest := range last {
+		a.quiet(fmt.Sprint("app/web:", i), digest)
 	}
 	a.hasNoConflicts()
 	a.publishesCopies("app/web:0", 1)
