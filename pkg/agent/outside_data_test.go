@@ -238,19 +238,28 @@ func TestNewerData_AtAMemberOfHeadquarters(t *testing.T) {
 func TestNewerData_FromTheGroup(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"},
-			spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd", supervised: true})
-		hq, leader, member := sites["hq"], sites["gd-a"], sites["gd-b"]
+			spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd", supervised: true},
+			spec{name: "gd-c", group: "hq/gd", supervised: true})
+		hq, leader, member, third := sites["hq"], sites["gd-a"], sites["gd-b"], sites["gd-c"]
 		one := hq.push("app/web:1", image(100, 1))
 		hq.quiet("app/web:1", one)
 		time.Sleep(10 * time.Second)
 		leader.kill()
 		member.kill()
+		third.kill()
 		for range 10 { // the longer log wins the election
 			leader.writeNewerEntry()
 		}
 		member.start()
 		leader.start()
 		defer leader.kill()
+		// Unlike a newer leader, this one ends at the entry, perhaps before it has told the member that the entry is
+		// committed. With the third vote, the member then commits it itself.
+		until(t, "the leader has ended", func() bool {
+			_, err := leader.get("/metrics")
+			return err != nil
+		})
+		third.start()
 		member.notReady(newerData, wayBack)
 		member.shows("app/web:1", one)
 		hq.treeSays("gd-b", "unreachable", newerData)
