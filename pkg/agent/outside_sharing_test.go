@@ -147,14 +147,16 @@ func testOneHarborOverwritesNoPush(t *testing.T) {
 		ref := fmt.Sprint("app/web:", i)
 		for _, w := range g.TagWrites(ref) {
 			if w.By != "docker" {
-				t.Errorf("%s has written %s", w.By, ref)
+				t.Errorf("a push was taken for a rival: %s has written %s", w.By, ref)
 			}
 		}
+	}
+	for c := range a.agent.Node.Catalog().AllConflicts() {
+		t.Errorf("a push was taken for a rival: %v", c)
 	}
 	for i, digest := range last {
 		a.quiet(fmt.Sprint("app/web:", i), digest)
 	}
-	a.hasNoConflicts()
 	a.publishesCopies("app/web:0", 1)
 	a.describesSharing("b", "a", "c")
 }

@@ -75,7 +75,7 @@ var mutants = []mutant{
 		old:       "registry.MarkerRepository, req.GetDigest())",
 		broken:    "registry.ScratchRepository, req.GetDigest())",
 		pkg:       "./pkg/agent", test: "TestOneHarbor_OverwritesNoPush",
-		says: "has written app/web:",
+		says: "a push was taken for a rival: ",
 	},
 	{
 		guarantee: "content is what its digest says: skip the check",
