@@ -205,11 +205,9 @@ func (e *Registry) Run(ctx context.Context) error {
 	}
 	halfopen.CloseUnused(server)
 	collectCtx, stopCollecting := context.WithCancel(ctx)
-	collected := make(chan struct{})
-	go func() {
-		defer close(collected)
-		e.collectForever(collectCtx)
-	}()
+	var collecting sync.WaitGroup
+	collecting.Go(func() { e.collectForever(collectCtx) })
+	collecting.Go(func() { e.expireUploads(collectCtx) })
 	served := make(chan error, 2)
 	go func() { served <- server.Serve(e.listener()) }()
 	go func() { served <- server.Serve(e.inside) }()
@@ -229,7 +227,7 @@ func (e *Registry) Run(ctx context.Context) error {
 	}
 	<-served
 	stopCollecting()
-	<-collected
+	collecting.Wait()
 	stopHooks()
 	<-hooksDone
 	return errors.Join(err, app.Shutdown(), closeEvents(app))
@@ -273,9 +271,8 @@ func newApp(ctx context.Context, e *Registry) (app *handlers.App, err error) {
 			"filesystem": {"rootdirectory": filepath.Join(e.cfg.Dir, "data")},
 			"delete":     {"enabled": true},
 			"redirect":   {"disable": true},
-			"maintenance": {"uploadpurging": map[any]any{
-				"enabled": true, "age": "48h", "interval": "6h", "dryrun": false,
-			}},
+			// expireUploads replaces the purging of uploads.
+			"maintenance": {"uploadpurging": map[any]any{"enabled": false}},
 		},
 		Middleware: map[string][]configuration.Middleware{
 			"storage": {{Name: hidingName, Options: configuration.Parameters{hidingName: private(e.cfg.Private)}}},

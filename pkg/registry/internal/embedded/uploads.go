@@ -1,0 +1,55 @@
+package embedded
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/wait"
+)
+
+// An upload is abandoned when nothing has been written to it for two days. The distribution registry would count from
+// its start instead, and delete a large layer that is still arriving over a slow link.
+
+const (
+	// abandonedAfter is the time without a write after which an upload is removed.
+	abandonedAfter = 48 * time.Hour
+	// firstUploadCheck lets clients resume their uploads after the registry was down for days.
+	firstUploadCheck = time.Hour
+	// uploadCheckEvery is the time between the later checks.
+	uploadCheckEvery = 6 * time.Hour
+)
+
+// expireUploads removes abandoned uploads until ctx ends. It also runs if garbage collection is off.
+func (e *Registry) expireUploads(ctx context.Context) {
+	for pause := firstUploadCheck; wait.Sleep(ctx, pause); pause = uploadCheckEvery {
+		if e.cfg.Env.ClockDoubt() != nil { // the times of files say nothing then
+			continue
+		}
+		if err := e.garbage.removeUploads(time.Now().Add(-abandonedAfter)); err != nil {
+			e.log.Warn("some abandoned uploads were not removed", "error", err)
+		}
+	}
+}
+
+// removeUploads removes the uploads of all repositories whose last write was before the cutoff.
+func (c *collector) removeUploads(cutoff time.Time) error {
+	repos, err := c.repositories()
+	errs := []error{err}
+	for _, repo := range repos {
+		parent := filepath.Join(c.repositoryPath(repo), "_uploads")
+		uploads, err := os.ReadDir(parent)
+		errs = append(errs, ignoreGone(err))
+		for _, upload := range uploads {
+			dir := filepath.Join(parent, upload.Name())
+			written, _, err := usedAt(dir, dataFile)
+			if err == nil && written.Before(cutoff) {
+				err = os.RemoveAll(dir)
+			}
+			errs = append(errs, ignoreGone(err))
+		}
+	}
+	return errors.Join(errs...)
+}
