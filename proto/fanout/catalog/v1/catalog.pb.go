@@ -572,7 +572,11 @@ type Lifecycle struct {
 	Indexes []*Index `protobuf:"bytes,10,rep,name=indexes,proto3" json:"indexes,omitempty"`
 	// urgent_until is the time until which the content of the record goes before all other content. Absent: it is not
 	// urgent.
-	UrgentUntil   *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=urgent_until,json=urgentUntil,proto3" json:"urgent_until,omitempty"`
+	UrgentUntil *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=urgent_until,json=urgentUntil,proto3" json:"urgent_until,omitempty"`
+	// promoted_at is when the last rollout of the tag started. It is set from feature level 9 on, and survives all later
+	// changes of the record. It is not signed, since older agents could not verify the lifecycle then. It only decides
+	// which published tags a group keeps beyond the newest ones.
+	PromotedAt    *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=promoted_at,json=promotedAt,proto3" json:"promoted_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -645,6 +649,13 @@ func (x *Lifecycle) GetIndexes() []*Index {
 func (x *Lifecycle) GetUrgentUntil() *timestamppb.Timestamp {
 	if x != nil {
 		return x.UrgentUntil
+	}
+	return nil
+}
+
+func (x *Lifecycle) GetPromotedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PromotedAt
 	}
 	return nil
 }
@@ -1040,7 +1051,10 @@ func (x *TagRule) GetExclude() []string {
 type KeepRule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// tags selects the tags. Absent: all.
-	Tags          *TagFilter `protobuf:"bytes,1,opt,name=tags,proto3" json:"tags,omitempty"`
+	Tags *TagFilter `protobuf:"bytes,1,opt,name=tags,proto3" json:"tags,omitempty"`
+	// live means that the group also fetches its live and pinned images, with their tags, however old they are. It is set
+	// from feature level 9 on.
+	Live          bool `protobuf:"varint,2,opt,name=live,proto3" json:"live,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1082,6 +1096,13 @@ func (x *KeepRule) GetTags() *TagFilter {
 	return nil
 }
 
+func (x *KeepRule) GetLive() bool {
+	if x != nil {
+		return x.Live
+	}
+	return false
+}
+
 // Partial describes a catalog that has only the records from which a group can tell what its own registries show.
 // Only a group without groups below it has one. Feature level 5.
 type Partial struct {
@@ -1091,7 +1112,9 @@ type Partial struct {
 	// keep is as in Subscription.
 	Keep uint32 `protobuf:"varint,2,opt,name=keep,proto3" json:"keep,omitempty"`
 	// tags is as in Subscription.
-	Tags          *TagFilter `protobuf:"bytes,3,opt,name=tags,proto3" json:"tags,omitempty"`
+	Tags *TagFilter `protobuf:"bytes,3,opt,name=tags,proto3" json:"tags,omitempty"`
+	// live is as in KeepRule. An older parent ignores it.
+	Live          bool `protobuf:"varint,4,opt,name=live,proto3" json:"live,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1145,6 +1168,13 @@ func (x *Partial) GetTags() *TagFilter {
 		return x.Tags
 	}
 	return nil
+}
+
+func (x *Partial) GetLive() bool {
+	if x != nil {
+		return x.Live
+	}
+	return false
 }
 
 // Holding describes the records that a group has received completely.
@@ -8946,7 +8976,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"max_freeze\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\tmaxFreeze\x12/\n" +
 	"\x13removal_traceparent\x18\x10 \x01(\tR\x12removalTraceparent\x12:\n" +
 	"\tsignature\x18\x14 \x01(\v2\x1c.fanout.catalog.v1.SignatureR\tsignature\x12:\n" +
-	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\xcb\x02\n" +
+	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\x88\x03\n" +
 	"\tLifecycle\x129\n" +
 	"\n" +
 	"ordered_at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\x129\n" +
@@ -8956,7 +8986,9 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\fpinned_until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\x122\n" +
 	"\aindexes\x18\n" +
 	" \x03(\v2\x18.fanout.catalog.v1.IndexR\aindexes\x12=\n" +
-	"\furgent_until\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\vurgentUntil\";\n" +
+	"\furgent_until\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\vurgentUntil\x12;\n" +
+	"\vpromoted_at\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"promotedAt\";\n" +
 	"\x05Index\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1a\n" +
 	"\bchildren\x18\x02 \x03(\tR\bchildren\"d\n" +
@@ -8980,13 +9012,15 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\aTagRule\x12\"\n" +
 	"\frepositories\x18\x01 \x03(\tR\frepositories\x12\x18\n" +
 	"\ainclude\x18\x02 \x03(\tR\ainclude\x12\x18\n" +
-	"\aexclude\x18\x03 \x03(\tR\aexclude\"<\n" +
+	"\aexclude\x18\x03 \x03(\tR\aexclude\"P\n" +
 	"\bKeepRule\x120\n" +
-	"\x04tags\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.TagFilterR\x04tags\"e\n" +
+	"\x04tags\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.TagFilterR\x04tags\x12\x12\n" +
+	"\x04live\x18\x02 \x01(\bR\x04live\"y\n" +
 	"\aPartial\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04keep\x18\x02 \x01(\rR\x04keep\x120\n" +
-	"\x04tags\x18\x03 \x01(\v2\x1c.fanout.catalog.v1.TagFilterR\x04tags\"\x9f\x01\n" +
+	"\x04tags\x18\x03 \x01(\v2\x1c.fanout.catalog.v1.TagFilterR\x04tags\x12\x12\n" +
+	"\x04live\x18\x04 \x01(\bR\x04live\"\x9f\x01\n" +
 	"\aHolding\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x10\n" +
 	"\x03sum\x18\x02 \x01(\fR\x03sum\x120\n" +
@@ -9802,212 +9836,213 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	101, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
 	6,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
 	101, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
-	7,   // 13: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
-	10,  // 14: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
-	11,  // 15: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
-	10,  // 16: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
-	10,  // 17: fanout.catalog.v1.Partial.tags:type_name -> fanout.catalog.v1.TagFilter
-	15,  // 18: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 19: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
-	9,   // 20: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	97,  // 21: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
-	9,   // 22: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	23,  // 23: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	24,  // 24: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	102, // 25: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	20,  // 26: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
-	19,  // 27: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
-	20,  // 28: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
-	98,  // 29: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
-	21,  // 30: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
-	21,  // 31: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
-	10,  // 32: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
-	99,  // 33: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	15,  // 34: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	26,  // 35: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	12,  // 36: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	20,  // 37: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
-	101, // 38: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	28,  // 39: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	32,  // 40: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	33,  // 41: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	35,  // 42: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	36,  // 43: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	40,  // 44: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	41,  // 45: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	42,  // 46: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	43,  // 47: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	44,  // 48: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	45,  // 49: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	47,  // 50: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	48,  // 51: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	53,  // 52: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	54,  // 53: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	50,  // 54: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	52,  // 55: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	81,  // 56: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	82,  // 57: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	83,  // 58: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	91,  // 59: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	95,  // 60: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	96,  // 61: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	31,  // 62: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	104, // 63: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	29,  // 64: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	105, // 65: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	106, // 66: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	107, // 67: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	108, // 68: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	109, // 69: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	88,  // 70: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	90,  // 71: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	93,  // 72: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	51,  // 73: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	37,  // 74: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	110, // 75: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	111, // 76: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
-	22,  // 77: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
-	30,  // 78: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	4,   // 79: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	3,   // 80: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 81: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	101, // 82: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	101, // 83: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	34,  // 84: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	101, // 85: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	3,   // 86: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 87: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	7,   // 88: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	8,   // 89: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	15,  // 90: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 91: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	7,   // 92: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	15,  // 93: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	7,   // 94: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	15,  // 95: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	16,  // 96: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	17,  // 97: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	25,  // 98: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	3,   // 99: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	101, // 100: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	101, // 101: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	101, // 102: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	46,  // 103: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	101, // 104: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	4,   // 105: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	25,  // 106: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	8,   // 107: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	67,  // 108: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	66,  // 109: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	92,  // 110: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	71,  // 111: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	56,  // 112: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	4,   // 113: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	16,  // 114: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	25,  // 115: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	58,  // 116: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	57,  // 117: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	46,  // 118: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	49,  // 119: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	67,  // 120: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	87,  // 121: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	7,   // 122: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	8,   // 123: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	101, // 124: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	17,  // 125: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	15,  // 126: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	66,  // 127: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	92,  // 128: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	92,  // 129: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	38,  // 130: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	39,  // 131: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	112, // 132: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	113, // 133: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	89,  // 134: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	71,  // 135: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	87,  // 136: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	73,  // 137: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	114, // 138: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	13,  // 139: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	60,  // 140: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	102, // 141: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	61,  // 142: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	61,  // 143: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	64,  // 144: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	102, // 145: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	100, // 146: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	62,  // 147: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	63,  // 148: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	102, // 149: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	102, // 150: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	3,   // 151: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 152: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	102, // 153: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	68,  // 154: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	59,  // 155: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	74,  // 156: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	78,  // 157: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	101, // 158: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	101, // 159: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	80,  // 160: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	70,  // 161: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	72,  // 162: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	68,  // 163: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	3,   // 164: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 165: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	69,  // 166: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	1,   // 167: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	101, // 168: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	70,  // 169: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	101, // 170: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	101, // 171: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	75,  // 172: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	72,  // 173: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	101, // 174: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	101, // 175: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	102, // 176: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	76,  // 177: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	75,  // 178: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	101, // 179: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	102, // 180: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	102, // 181: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	101, // 182: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	77,  // 183: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	101, // 184: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	101, // 185: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	101, // 186: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	102, // 187: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	79,  // 188: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 189: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	101, // 190: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	101, // 191: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	101, // 192: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	2,   // 193: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	67,  // 194: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	85,  // 195: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	86,  // 196: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	102, // 197: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	84,  // 198: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 199: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	102, // 200: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	77,  // 201: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	101, // 202: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	87,  // 203: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	101, // 204: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	66,  // 205: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	66,  // 206: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	101, // 207: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	101, // 208: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	93,  // 209: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	101, // 210: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	94,  // 211: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	92,  // 212: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	92,  // 213: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	214, // [214:214] is the sub-list for method output_type
-	214, // [214:214] is the sub-list for method input_type
-	214, // [214:214] is the sub-list for extension type_name
-	214, // [214:214] is the sub-list for extension extendee
-	0,   // [0:214] is the sub-list for field type_name
+	101, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
+	7,   // 14: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
+	10,  // 15: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
+	11,  // 16: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
+	10,  // 17: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
+	10,  // 18: fanout.catalog.v1.Partial.tags:type_name -> fanout.catalog.v1.TagFilter
+	15,  // 19: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 20: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
+	9,   // 21: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
+	97,  // 22: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	9,   // 23: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
+	23,  // 24: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	24,  // 25: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	102, // 26: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	20,  // 27: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
+	19,  // 28: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
+	20,  // 29: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
+	98,  // 30: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
+	21,  // 31: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
+	21,  // 32: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
+	10,  // 33: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
+	99,  // 34: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	15,  // 35: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	26,  // 36: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	12,  // 37: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	20,  // 38: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
+	101, // 39: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	28,  // 40: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	32,  // 41: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	33,  // 42: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	35,  // 43: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	36,  // 44: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	40,  // 45: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	41,  // 46: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	42,  // 47: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	43,  // 48: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	44,  // 49: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	45,  // 50: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	47,  // 51: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	48,  // 52: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	53,  // 53: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	54,  // 54: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	50,  // 55: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	52,  // 56: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	81,  // 57: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	82,  // 58: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	83,  // 59: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	91,  // 60: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	95,  // 61: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	96,  // 62: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	31,  // 63: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	104, // 64: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	29,  // 65: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	105, // 66: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	106, // 67: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	107, // 68: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	108, // 69: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	109, // 70: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	88,  // 71: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	90,  // 72: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	93,  // 73: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	51,  // 74: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	37,  // 75: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
+	110, // 76: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	111, // 77: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	22,  // 78: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
+	30,  // 79: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	4,   // 80: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	3,   // 81: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 82: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	101, // 83: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	101, // 84: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	34,  // 85: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	101, // 86: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	3,   // 87: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 88: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	7,   // 89: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	8,   // 90: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	15,  // 91: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 92: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	7,   // 93: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	15,  // 94: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	7,   // 95: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	15,  // 96: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	16,  // 97: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	17,  // 98: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	25,  // 99: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	3,   // 100: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	101, // 101: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	101, // 102: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	101, // 103: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	46,  // 104: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	101, // 105: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	4,   // 106: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	25,  // 107: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	8,   // 108: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	67,  // 109: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	66,  // 110: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	92,  // 111: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	71,  // 112: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	56,  // 113: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	4,   // 114: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	16,  // 115: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	25,  // 116: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	58,  // 117: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	57,  // 118: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	46,  // 119: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	49,  // 120: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	67,  // 121: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	87,  // 122: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	7,   // 123: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	8,   // 124: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	101, // 125: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	17,  // 126: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	15,  // 127: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	66,  // 128: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	92,  // 129: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	92,  // 130: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	38,  // 131: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	39,  // 132: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	112, // 133: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	113, // 134: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	89,  // 135: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	71,  // 136: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	87,  // 137: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	73,  // 138: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	114, // 139: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	13,  // 140: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	60,  // 141: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	102, // 142: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	61,  // 143: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	61,  // 144: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	64,  // 145: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	102, // 146: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	100, // 147: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	62,  // 148: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	63,  // 149: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	102, // 150: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	102, // 151: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	3,   // 152: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 153: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	102, // 154: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	68,  // 155: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	59,  // 156: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	74,  // 157: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	78,  // 158: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	101, // 159: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	101, // 160: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	80,  // 161: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	70,  // 162: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	72,  // 163: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	68,  // 164: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	3,   // 165: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 166: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	69,  // 167: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	1,   // 168: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	101, // 169: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	70,  // 170: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	101, // 171: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	101, // 172: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	75,  // 173: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	72,  // 174: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	101, // 175: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	101, // 176: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	102, // 177: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	76,  // 178: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	75,  // 179: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	101, // 180: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	102, // 181: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	102, // 182: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	101, // 183: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	77,  // 184: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	101, // 185: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	101, // 186: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	101, // 187: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	102, // 188: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	79,  // 189: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 190: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	101, // 191: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	101, // 192: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	101, // 193: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	2,   // 194: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	67,  // 195: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	85,  // 196: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	86,  // 197: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	102, // 198: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	84,  // 199: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 200: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	102, // 201: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	77,  // 202: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	101, // 203: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	87,  // 204: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	101, // 205: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	66,  // 206: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	66,  // 207: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	101, // 208: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	101, // 209: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	93,  // 210: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	101, // 211: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	94,  // 212: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	92,  // 213: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	92,  // 214: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	215, // [215:215] is the sub-list for method output_type
+	215, // [215:215] is the sub-list for method input_type
+	215, // [215:215] is the sub-list for extension type_name
+	215, // [215:215] is the sub-list for extension extendee
+	0,   // [0:215] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
