@@ -20,12 +20,9 @@ func TestDowngrade_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	for _, release := range []struct {
-		version, commit string
-		sameFormat      bool
-	}{
-		{"0.3.0", "a52c61ef93b7a32ece8dbfc1031e631eb1fe69fd", false},
-		{"0.4.0", "33054cca9b5379a2097c49ba45a87cc5252962eb", true},
+	for _, release := range []struct{ version, commit string }{
+		{"0.3.0", "a52c61ef93b7a32ece8dbfc1031e631eb1fe69fd"},
+		{"0.4.0", "33054cca9b5379a2097c49ba45a87cc5252962eb"},
 	} {
 		t.Run(release.version, func(t *testing.T) {
 			old := released(t, release.commit)
@@ -46,15 +43,9 @@ func TestDowngrade_Long(t *testing.T) {
 			delivers("installed")
 			o.upgrade("hq-a", "city", "other")
 			delivers("upgraded")
-			if release.sameFormat {
-				o.restartWith("city", old)
-				delivers("city")
-				o.restartWith("hq-a", old)
-			} else {
-				o.takeCityBack(old)
-				delivers("city")
-				o.takeHeadquartersBack(old)
-			}
+			o.takeCityBack(old)
+			delivers("city")
+			o.takeHeadquartersBack(old)
 			delivers("headquarters")
 			o.upgrade("hq-a", "city")
 			delivers("again")

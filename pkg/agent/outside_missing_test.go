@@ -43,3 +43,25 @@ func testPullWhyMissing(t *testing.T) {
 		})
 	}
 }
+
+// TestPull_BlamesKeepOnlyForWhatItLeavesOut: a site that has dropped the records of old tags does not guess.
+func TestPull_BlamesKeepOnlyForWhatItLeavesOut(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city := startKeepingCity(t, 2)
+		reason := func(repo, tag string) string {
+			_, err := city.registry.Manifest(t.Context(), repo, tag)
+			return fmt.Sprint(err)
+		}
+		city.shows("app/web:1", hq.build("app/web", "1"))
+		for _, text := range []string{reason("app/web", "lates"), reason("pap/web", "1")} {
+			if strings.Contains(text, "fanout site") {
+				t.Errorf("a mistyped name has the reason %q", text)
+			}
+		}
+
+		hq.build("app/web", "2", "3")
+		city.loses("app/web:1")
+		must(t, says(reason("app/web", "1"), "not among the newest"))
+		must(t, says(reason("app/web", "lates"), "has no record of this tag"))
+	})
+}

@@ -98,9 +98,8 @@ func TestSubscriptionThatEmptiesRepositoriesWaits(t *testing.T) {
 	})
 }
 
-// TestKeepThatDisplacesALiveReleaseWaits: a lower number can do that, and so can a wider filter, of whose tags the group
-// has no records.
-func TestKeepThatDisplacesALiveReleaseWaits(t *testing.T) {
+// TestChangedKeepSparesALiveRelease: neither a lower number nor a wider filter displaces it, so they need no approval.
+func TestChangedKeepSparesALiveRelease(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"},
 			spec{name: "a", group: "hq/sz", extra: "subscribe: {keep: 3, tags: {exclude: ['n*']}}\n"})
@@ -118,9 +117,10 @@ func TestKeepThatDisplacesALiveReleaseWaits(t *testing.T) {
 		a.holds(3)
 
 		resubscribe("{keep: 1, tags: {exclude: ['n*']}}", a)
-		hq.treeSays("a", "degraded", "would remove the live release app/web:live")
+		a.settlesOn("app/web", "live v1 v2")
 		resubscribe("{keep: 2}", a)
-		hq.treeSays("a", "degraded", "may then remove the live release app/web:live")
+		a.settlesOn("app/web", "live n2 v1 v2")
+		hq.treeSays("a", "synced")
 		a.shows("app/web:live", live)
 	})
 }

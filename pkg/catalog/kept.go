@@ -16,12 +16,15 @@ func (s *Snapshot) KeepRule() *catalogv1.KeepRule {
 	if s.founded || tags == nil && (s.Keep() == 0 || s.groupLevel < LifecycleLevel) {
 		return nil
 	}
-	return &catalogv1.KeepRule{Tags: tags}
+	// An older parent does not send the records of old live tags, so the group can't promise to fetch them.
+	getsLive := s.partial.GetKeep() == 0 || s.partial.GetLive()
+	return &catalogv1.KeepRule{Tags: tags, Live: s.groupLevel >= liveLevel && getsLive}
 }
 
 // Under changes the set to that of a group that reports a rule, and returns it. A nil rule changes nothing.
 // Otherwise only selected tags are in the set, and the number counts their images: all selected tags of the newest
-// images are in it. Pins are always in it, and are not counted. Signatures follow their images.
+// images are in it. With the rule's Live, so are those of the live and the pinned images. Pins are always in it, and are
+// not counted. Signatures follow their images.
 func (n *Newest) Under(rule *catalogv1.KeepRule) *Newest {
 	n.rule, n.out = rule, nil
 	return n
@@ -45,9 +48,11 @@ func (n *Newest) leftOut(records []*catalogv1.Record, selects func(string) bool)
 	if through == 0 && !n.snap.replacing { // the first records of a group: none is out of date, and the newest come first
 		through = n.snap.Reached().Revision
 	}
-	var shown, ahead []*catalogv1.Record
+	var shown, ahead, pins []*catalogv1.Record
 	for _, rec := range records {
 		switch {
+		case IsPin(rec):
+			pins = append(pins, rec)
 		case Tombstone(rec) || !IsRelease(rec.Tag):
 		case selects != nil && !selects(rec.Tag):
 			out[rec.Tag] = true
@@ -60,10 +65,20 @@ func (n *Newest) leftOut(records []*catalogv1.Record, selects func(string) bool)
 	}
 	slices.SortFunc(shown, CompareAge)
 	oldest := n.keepFirst(shown, out)
+	if n.rule.GetLive() && len(out) > 0 {
+		spared := n.tagsAmong(slices.Concat(shown, pins), nil).Spared()
+		for _, rec := range shown {
+			if spared[ShownBy(rec, n.group)] {
+				delete(out, rec.Tag)
+			}
+		}
+	}
 	slices.SortFunc(ahead, func(a, b *catalogv1.Record) int { return cmp.Compare(b.Revision, a.Revision) })
 	n.keepFirst(ahead, out)
 	for _, rec := range ahead {
-		if oldest != nil && CompareAge(oldest, rec) < 0 && !out[rec.Tag] {
+		tooOld := oldest != nil && CompareAge(oldest, rec) < 0
+		becomesLive := n.rule.GetLive() && countRollouts(rec.Releases) > 0
+		if tooOld && !becomesLive && !out[rec.Tag] {
 			out[rec.Tag], placed = true, append(placed, rec.Tag)
 		}
 	}

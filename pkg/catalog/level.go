@@ -30,9 +30,10 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //   - 6: the groups of a rollout store their obstacle, and its steps their reason: see ObstacleOf and StepReason.
 //   - 7: a clock that is far ahead goes back, and a time that the leader doubts counts less: see setClock.
 //   - 8: headquarters stores settings for groups, and a group obeys them: see group_config.go.
+//   - 9: a record remembers its promotion, and subscribe.keep spares live and pinned images: see live.go.
 //
 // Raise the constant when a level has been released and another rule must change.
-const FeatureLevel = 8
+const FeatureLevel = 9
 
 // RolloutLevel is the feature level from which a rollout can continue after a takeover or past a gate, takes in
 // groups that join, has unchanged refs, and waits for signatures.

@@ -24,7 +24,19 @@ func (s *Snapshot) WantedPartial(group string, sub *catalogv1.Subscription) *cat
 	if s.founded || s.groupLevel < LifecycleLevel || s.groups.Len() > 0 || sub.GetKeep() == 0 && sub.GetTags() == nil {
 		return nil
 	}
-	return &catalogv1.Partial{Group: group, Keep: sub.GetKeep(), Tags: sub.GetTags()}
+	live := s.groupLevel >= liveLevel && sub.GetKeep() > 0
+	return &catalogv1.Partial{Group: group, Keep: sub.GetKeep(), Tags: sub.GetTags(), Live: live}
+}
+
+// GrantedPartial returns the partial catalog that an import belongs to, given the one that the group has asked for. An
+// older parent ignores the field live, and the hash of its scope shows that.
+func GrantedPartial(asked *catalogv1.Partial, im *catalogv1.Import) *catalogv1.Partial {
+	if !asked.GetLive() || im.GetPosition().GetScope() == partialHash(scopeHash("", im.GetDemand()), asked) {
+		return asked
+	}
+	granted := proto.CloneOf(asked)
+	granted.Live = false
+	return granted
 }
 
 // lacksKept reports whether the group's settings ask for tags that its partial catalog may lack.
@@ -38,7 +50,7 @@ func (s *Snapshot) KeptUnder(p *catalogv1.Partial) *Newest {
 	if p == nil {
 		return s.Newest(0)
 	}
-	return s.Newest(p.Keep).For(p.Group).Under(&catalogv1.KeepRule{Tags: p.Tags})
+	return s.Newest(p.Keep).For(p.Group).Under(&catalogv1.KeepRule{Tags: p.Tags, Live: p.Live})
 }
 
 // Partial makes a view from [Snapshot.Offer] that of a child with a partial catalog, if p is not nil. The child gets a
@@ -62,6 +74,9 @@ func partialHash(scope string, p *catalogv1.Partial) string {
 	lists := [][]string{{"fanout partial", scope, p.Group}, p.Tags.GetInclude(), p.Tags.GetExclude()}
 	for _, r := range p.Tags.GetRules() {
 		lists = append(lists, r.GetRepositories(), r.GetInclude(), r.GetExclude())
+	}
+	if p.Live {
+		lists = append(lists, []string{"live"})
 	}
 	e.number(uint64(p.Keep))
 	for _, list := range lists {

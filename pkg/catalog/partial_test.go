@@ -2,6 +2,7 @@ package catalog_test
 
 import (
 	"bytes"
+	"cmp"
 	"flag"
 	"fmt"
 	"maps"
@@ -28,6 +29,7 @@ type follower struct {
 	feed    *catalog.Feed // nil: not attached
 	// The parent is too old for differences, and the hello has no refs.
 	oldParent, noRefs bool
+	noLive            bool // the parent ignores the field live
 	received          int
 }
 
@@ -42,7 +44,7 @@ func (f *follower) do(c *catalogv1.Change) error {
 }
 
 func (f *follower) keep(keep uint32, exclude ...string) {
-	f.partial, f.feed = &catalogv1.Partial{Group: f.path, Keep: keep}, nil
+	f.partial, f.feed = &catalogv1.Partial{Group: f.path, Keep: keep, Live: keep > 0}, nil
 	if exclude != nil {
 		f.partial.Tags = &catalogv1.TagFilter{Exclude: exclude}
 	} else if keep == 0 {
@@ -64,7 +66,11 @@ func (f *follower) step(parent *catalog.Snapshot, limit int) (done bool) {
 	parent = parent.Served()
 	v := parent.Offer(parent.Part(f.demand)).For(f.path)
 	if !f.oldParent {
-		v = v.Partial(f.partial)
+		asked := proto.CloneOf(f.partial)
+		if f.noLive && asked != nil {
+			asked.Live = false
+		}
+		v = v.Partial(asked)
 	}
 	budget := func() func(*catalogv1.Record) bool {
 		n := 0
@@ -89,7 +95,7 @@ func (f *follower) step(parent *catalog.Snapshot, limit int) (done bool) {
 		im.Resync, im.Records, im.Position, im.Since, im.End = id, part.Records, part.Position, &part.Since, part.End
 		im.Pruned, im.Difference = v.Pruned(), part.Difference
 		if v.IsPartial() {
-			im.Partial = f.partial
+			im.Partial = catalog.GrantedPartial(f.partial, im)
 		}
 	}
 	if err := f.do(&catalogv1.Change{Kind: &catalogv1.Change_Import{Import: im}}); err != nil {
@@ -145,7 +151,7 @@ func (f *follower) check(full *catalog.Snapshot) {
 		}
 	}
 	kept := func(snap *catalog.Snapshot) map[string]uint64 {
-		out, set := map[string]uint64{}, snap.KeptUnder(f.partial)
+		out, set := map[string]uint64{}, snap.KeptUnder(cmp.Or(f.Snapshot().Partial(), f.partial))
 		for rec := range snap.Records() {
 			ref := catalog.RefOf(rec)
 			if pruned[ref.String()] || pruned[ref.Repository+"@"+catalog.SignedDigest(ref.Tag)] {
@@ -194,6 +200,11 @@ func lifeChanges(w *workload, snap *catalog.Snapshot) (changes []*catalogv1.Chan
 	p := &catalogv1.Publish{Revision: next, Expect: held.GetRevision(), Repository: ref.Repository, Tag: ref.Tag, Group: "hq",
 		Origin: "hq-a", Target: &catalogv1.Descriptor{MediaType: "a/b", Size: 1, Digest: numbered(n)},
 		PushedAt: timestamppb.New(time.Unix(w.clock-pick[int64](w, 0, 0, 0, 900), 0))}
+	if w.oneIn(25) {
+		ref = catalog.PinRef(ref.Repository, p.Target.Digest)
+		held, _ = snap.Get(ref)
+		p.Tag, p.Expect, p.Pin = ref.Tag, held.GetRevision(), &catalogv1.Pin{}
+	}
 	if n%5 == 4 { // a digest decides what an index has
 		child := []string{numbered(n - 1 - n%3)}
 		p.Target.MediaType, p.Children = "application/vnd.oci.image.index.v1+json", pick(w, nil, child, child)
@@ -238,6 +249,7 @@ func followAtRandom(t *testing.T, w *workload) {
 				city.feed = nil
 			}
 			f.oldParent, f.noRefs, direct = w.oneIn(8), w.oneIn(3), direct != (f == city && w.oneIn(3))
+			f.noLive = w.oneIn(5)
 		case n < 92:
 			city.keep(pick[uint32](w, 0, 1, 1, 2, 3), pick(w, nil, nil, []string{"dev*"})...)
 		case n < 94:

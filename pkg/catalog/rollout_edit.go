@@ -130,6 +130,7 @@ func (e *edit) commit(first Ref) []Ref {
 		}
 		reviveBase(held, rec)
 		e.keepOrder(held, rec)
+		e.keepPromotion(held, rec)
 		e.raiseForRollout(rec)
 		rec.Revision = e.m.position.Revision + 1
 		rec.PublishedAt, rec.PublishedBy = e.m.now(), e.by

@@ -60,6 +60,8 @@ type Input struct {
 	Existing bool
 	// Unkept means that the group, below headquarters, keeps only newer tags of the repository.
 	Unkept bool
+	// Stays means that this site must not remove an unkept tag yet, for example because the newer ones have not arrived.
+	Stays bool
 	// Distrusted means that the registry was wiped or restored from a backup. Its tags are then neither
 	// published nor unpublished.
 	Distrusted bool
@@ -152,6 +154,7 @@ func verdict(a Action, reason string) Verdict { return Verdict{Action: a, Reason
 //	  record older than that of the base                 none       the catalog here is outdated
 //	  no record, but the base came from one, HQ          none       the catalog here is outdated
 //	  record is live and the tag is not kept
+//	    it stays                                         none       nothing has replaced it here
 //	    B = O exists, from a record                      trim
 //	    else                                             none       missing, or not from this site
 //	  record has expired
@@ -223,10 +226,7 @@ func Merge(in Input) Verdict {
 		return verdict(None, "the catalog here is older than the content of this site")
 	}
 	if in.Unkept && !t.GetDeleted() {
-		if in.Ours.Digest != "" && in.Base.Known && in.Base.Digest == in.Ours.Digest && in.BaseRevision > 0 {
-			return verdict(Trim, "newer tags are kept")
-		}
-		return verdict(None, "newer tags are kept")
+		return mergeUnkept(in)
 	}
 	if catalog.Optional(t) {
 		return mergeExpired(in)
@@ -280,6 +280,17 @@ func mergeUnlisted(in Input) Verdict {
 		return verdict(Foreign, "not in the catalog")
 	}
 	return pushed(in, "pushed here")
+}
+
+func mergeUnkept(in Input) Verdict {
+	deliveredHere := in.Base == in.Ours && in.BaseRevision > 0
+	switch {
+	case in.Ours.Digest == "" || !deliveredHere:
+		return verdict(None, "newer tags are kept")
+	case in.Stays:
+		return verdict(None, "nothing has replaced it here")
+	}
+	return verdict(Trim, "newer tags are kept")
 }
 
 func mergeEqual(in Input) Verdict {

@@ -44,7 +44,7 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			h.busy.Store(true)
 			im := importOf(k.Records, ancestors, demand)
 			if k.Records.GetPartial() {
-				im.Partial = hello.GetPartial()
+				im.Partial = catalog.GrantedPartial(hello.GetPartial(), im)
 			}
 			err := a.importRecords(h.ctx, k.Records, im)
 			h.busy.Store(false)

@@ -79,6 +79,7 @@ func (k *Keeper) gather(f *facts, observed string) {
 	}
 	f.Distrusted = k.History.Distrusted(f.ref, f.state, observed)
 	f.Unkept = f.wanted != nil && !f.wanted.GetDeleted() && !k.Desired.KeepsIn(snap, f.ref)
+	f.Stays = f.Unkept && observed != "" && !k.mayGo(snap, f.record)
 	if f.wanted != nil && observed == "" && f.Drift.Deleted == "accept" {
 		current := k.Desired.Current(snap, f.ref.Repository)
 		image := cmp.Or(catalog.SignedDigest(f.ref.Tag), f.wanted.GetTarget().GetDigest())

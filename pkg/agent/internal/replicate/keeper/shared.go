@@ -35,7 +35,7 @@ func (k *Keeper) checkCurrent(ctx context.Context, f *facts) error {
 		return &refs.Wait{For: queue.Member}
 	}
 	record, _ := k.Desired.Record(f.ref)
-	keptAgain := f.Unkept && k.Desired.Keeps(f.ref)
+	keptAgain := f.Unkept && !k.mayGo(k.Desired.Catalog(), f.record)
 	if record.GetRevision() != f.record.GetRevision() || keptAgain {
 		return causes.ErrChanged
 	}

@@ -5,35 +5,103 @@ import (
 	"slices"
 	"time"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/keep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
+
+// The catalog says which tags a group keeps, and a site fetches only those. It removes one of the others when package
+// keep lets it go, which depends on what has arrived here. Nothing is stored for a tag that stays meanwhile: each change of
+// its repository, each arrival and each sweep asks again.
 
 // trimAgain is the time after which a signature that had to stay is looked at again, unless a tag moves before.
 const trimAgain = 5 * time.Minute
 
-// trim removes a tag that the group does not keep. A signature stays while a tag here may still show its image: the
-// next image can take hours to arrive, and clusters verify the one that they get until then.
+// mayGo reports whether the subscription lets this site remove the tag of a record now.
+func (k *Keeper) mayGo(snap *catalog.Snapshot, record *catalogv1.Record) bool {
+	ref := catalog.RefOf(record)
+	if k.Desired.KeepsIn(snap, ref) {
+		return false
+	}
+	if !catalog.IsRelease(ref.Tag) || !k.Desired.SelectedAt(k.Config.Group, ref) {
+		return true
+	}
+	arrived := func(t keep.Tag) bool {
+		return k.Refs.Serves(catalog.Ref{Repository: ref.Repository, Tag: t.Name}, t.Image)
+	}
+	return k.Desired.Tags(snap, ref.Repository).MayGo(catalog.ShownBy(record, k.Config.Group), arrived)
+}
+
+// queueReplaced queues the tags that may go, now that another tag of their repository may have arrived.
+func (k *Keeper) queueReplaced(by catalog.Ref) error {
+	snap := k.Desired.Catalog()
+	record, _ := snap.Get(by)
+	if snap.Keep() == 0 || !catalog.IsRelease(by.Tag) || !k.Refs.Serves(by, catalog.ShownBy(record, k.Config.Group)) {
+		return nil
+	}
+	if k.mayGo(snap, record) {
+		return nil // it replaces nothing, and two tags that can't be removed must not queue each other
+	}
+	shown, err := k.shownRecords(snap, by.Repository)
+	for _, s := range shown {
+		if k.mayGo(snap, s.record) {
+			k.Queue.Add(queue.KeyOf(catalog.RefOf(s.record)))
+		}
+	}
+	return err
+}
+
+// shownRecord is a record, and the image that its tag has at this site.
+type shownRecord struct {
+	record *catalogv1.Record
+	image  string
+}
+
+// shownRecords returns the records of the tags that this site has delivered to a repository, without the signatures.
+func (k *Keeper) shownRecords(snap *catalog.Snapshot, repo string) (shown []shownRecord, err error) {
+	err = k.Refs.EachOf(repo, func(tag string, st refs.Stored) bool {
+		if st.Base == "" || catalog.SignedDigest(tag) != "" {
+			return true
+		}
+		if record, ok := snap.Get(catalog.Ref{Repository: repo, Tag: tag}); ok && !catalog.Tombstone(record) {
+			shown = append(shown, shownRecord{record, st.Base})
+		}
+		return true
+	})
+	return shown, err
+}
+
+// trim removes a tag that the group does not keep. A signature stays while a tag here still shows its image: the next
+// image can take hours to arrive, and clusters verify the one that they get until then.
 func (k *Keeper) trim(ctx context.Context, f *facts) error {
-	snap, signed := k.Desired.Catalog(), catalog.SignedDigest(f.ref.Tag)
+	needed, err := k.signsShownImage(f.ref)
+	if err != nil {
+		return err
+	}
+	if needed {
+		k.Queue.Later(f.key, trimAgain)
+		return nil
+	}
+	if err := k.Deliverer.Trim(ctx, f.wanted); err != nil {
+		return err
+	}
+	k.queueSignatures(f.ref.Repository, f.observed)
+	return nil
+}
+
+// signsShownImage reports whether a ref is the signature of an image that has a tag here, and keeps it for now.
+func (k *Keeper) signsShownImage(ref catalog.Ref) (bool, error) {
+	snap, signed := k.Desired.Catalog(), catalog.SignedDigest(ref.Tag)
 	if signed == "" || snap.KeepRule() == nil {
-		return k.Deliverer.Trim(ctx, f.wanted)
+		return false, nil
 	}
-	for record := range snap.Repository(f.ref.Repository) {
-		ref, want := catalog.RefOf(record), catalog.ShownBy(record, k.Config.Group)
-		if catalog.SignedDigest(ref.Tag) != "" || catalog.Tombstone(record) || !k.Desired.KeepsIn(snap, ref) {
-			continue
-		}
-		st, err := k.Refs.Stored(ref)
-		if err != nil {
-			return err
-		}
-		if st.Base != "" && st.Base != want && slices.Contains(k.Content.Manifests(st.Base), signed) {
-			k.Queue.Later(f.key, trimAgain)
-			return nil
-		}
-	}
-	return k.Deliverer.Trim(ctx, f.wanted)
+	shown, err := k.shownRecords(snap, ref.Repository)
+	return slices.ContainsFunc(shown, func(s shownRecord) bool {
+		return slices.Contains(k.Content.Manifests(s.image), signed) && !k.mayGo(snap, s.record)
+	}), err
 }
 
 // queueSignatures queues the signatures that may have waited for a tag to leave an image.

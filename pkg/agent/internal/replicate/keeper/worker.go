@@ -24,6 +24,9 @@ func (k *Keeper) attempt(ctx context.Context, key queue.Key) queue.Result {
 	record, _ := k.Desired.Catalog().Get(key.Ref())
 	freeze, _ := k.Desired.Frozen(record)
 	tag, err := k.handle(ctx, key)
+	if k.Queue.Cause(key) == queue.Prompted { // a sweep delivers nothing, and looks at the older tags itself
+		err = cmp.Or(err, k.queueReplaced(key.Ref()))
+	}
 	if err == nil {
 		err = k.Refs.Refusal(key.Ref()) // last, so that it delays no other work for the ref
 	}

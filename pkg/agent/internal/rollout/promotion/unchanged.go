@@ -20,7 +20,7 @@ func (pl *Planner) Changing(
 		return items, nil, nil
 	}
 	for _, it := range items {
-		if snap.Changes(p, it) {
+		if snap.Changes(p, it) || snap.MakesLive(p, it) {
 			changing = append(changing, it)
 		} else {
 			unchanged = append(unchanged, it)

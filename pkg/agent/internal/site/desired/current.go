@@ -1,7 +1,6 @@
 package desired
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 
@@ -17,7 +16,7 @@ const maxLatest = 30
 type Current struct {
 	Newest string          // the digest of the newest release that the group shows
 	Only   bool            // the group shows no other image
-	Live   map[string]bool // the digests that a rollout put there last
+	Live   map[string]bool // the digests of the live tags
 	// Latest has the newest record of each of the newest images, newest first.
 	Latest []*catalogv1.Record
 }
@@ -28,9 +27,8 @@ func (v *View) Current(snap *catalog.Snapshot, repo string) Current {
 }
 
 func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
-	var newest, live *catalogv1.Record
+	var newest *catalogv1.Record
 	group, images := v.config.Group, map[string]*catalogv1.Record{}
-	byRollout := map[string]map[string]bool{}
 	for record := range snap.Releases(repo) {
 		digest := catalog.ShownBy(record, group)
 		if digest == "" || catalog.Expired(record) || !v.KeepsIn(snap, catalog.RefOf(record)) {
@@ -42,40 +40,12 @@ func (v *View) findCurrent(snap *catalog.Snapshot, repo string) Current {
 		if newest == nil || catalog.CompareAge(record, newest) < 0 {
 			newest = record
 		}
-		id, _ := lastRollout(record, group)
-		if id == "" {
-			continue
-		}
-		if byRollout[id] == nil {
-			byRollout[id] = map[string]bool{}
-		}
-		byRollout[id][digest] = true
-		if live == nil || releasedLater(record, live, group) {
-			live = record
-		}
 	}
-	id, _ := lastRollout(live, group)
+	live := map[string]bool{}
+	for _, t := range v.Tags(snap, repo).Live() {
+		live[t.Image] = true
+	}
 	latest := slices.SortedFunc(maps.Values(images), catalog.CompareAge)
 	latest = slices.Clone(latest[:min(len(latest), maxLatest)])
-	return Current{Latest: latest, Newest: catalog.ShownBy(newest, group), Only: len(images) == 1, Live: byRollout[id]}
-}
-
-// lastRollout returns the rollout that gave a group the image of a record, or "". The rank is 2 while the record has
-// its release, and 1 once that has become the base.
-func lastRollout(record *catalogv1.Record, group string) (id string, rank int) {
-	if id := ReleaseFor(record, group).GetRollout(); id != "" {
-		return id, 2
-	}
-	if id := ChangedBy(record); id != "" {
-		return id, 1
-	}
-	return "", 0
-}
-
-// releasedLater reports whether a rollout moved a later than b. When an earlier rollout settles, its record gets a new
-// revision, so the revision alone does not tell.
-func releasedLater(a, b *catalogv1.Record, group string) bool {
-	_, x := lastRollout(a, group)
-	_, y := lastRollout(b, group)
-	return cmp.Or(cmp.Compare(x, y), cmp.Compare(a.GetRevision(), b.GetRevision())) > 0
+	return Current{Latest: latest, Newest: catalog.ShownBy(newest, group), Only: len(images) == 1, Live: live}
 }

@@ -65,8 +65,9 @@ func groupsUnder(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map[strin
 		if g.Own != nil {
 			s := groupconfig.Subscription(groupconfig.Resolve(g.Own, next, g.Path))
 			g.Demand = &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: s.Repositories, Exclude: s.Exclude}}}
+			live := g.KeepRule == nil || g.KeepRule.Live // only its rule would show that the group is older
 			if g.Keep, g.KeepRule = s.Keep, nil; s.Keep > 0 || s.Tags != nil {
-				g.KeepRule = &catalogv1.KeepRule{Tags: s.Tags}
+				g.KeepRule = &catalogv1.KeepRule{Tags: s.Tags, Live: live}
 			}
 		}
 		g.Demand = catalog.Union(snap.Cut(g.Path, catalog.Union(append(below[g.Path], g.Demand)...)))

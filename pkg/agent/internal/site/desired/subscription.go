@@ -29,9 +29,8 @@ const (
 // Loss is what a changed subscription would remove, and must not without an approval.
 type Loss struct {
 	Group string
-	// Live is a live release. With Perhaps, the group lacks the records to know whether it would be removed.
-	Live    catalog.Ref
-	Perhaps bool
+	// Live is a live release.
+	Live catalog.Ref
 	// Emptied are the first repositories that would lose all their tags. Then Live is not set.
 	Emptied []string
 	// Tags is the number of tags that would be removed, if that is the only reason.
@@ -86,21 +85,18 @@ type keepChange struct {
 	before, after *catalog.Newest
 	follows       func(repository string) bool // nil: the group follows all that the catalog has
 	central       bool                         // headquarters has made the change
-	// blind means that the catalog lacks the tags that a wider filter adds. Any of them may replace a live release.
-	blind bool
 }
 
 // change returns the change from the active settings to the wanted ones.
 func (v *View) change(snap *catalog.Snapshot) keepChange {
 	group, wanted := v.config.Group, v.wanted(snap)
-	keep, rule := wanted.GetSubscribe().GetKeep(), &catalogv1.KeepRule{Tags: wanted.GetSubscribe().GetTags()}
+	keep, rule := wanted.GetSubscribe().GetKeep(), &catalogv1.KeepRule{Tags: wanted.GetSubscribe().GetTags(), Live: true}
 	if rule.Tags == nil && snap.Level() < catalog.LifecycleLevel { // as in Snapshot.KeepRule
 		rule = nil
 	}
 	return keepChange{
 		group: group, central: groupconfig.ByHeadquarters(wanted, snap.Settings()),
-		before: snap.Newest(snap.Keep()).For(group).Under(snap.KeepRule()), after: snap.Newest(keep).For(group).Under(rule),
-		blind: snap.Partial() != nil && keep > 0 && !narrows(rule.GetTags(), snap.Partial().GetTags()),
+		before: v.keptIn(snap), after: snap.Newest(keep).For(group).Under(rule),
 	}
 }
 
@@ -123,9 +119,9 @@ func (c keepChange) loss(snap *catalog.Snapshot) *Loss {
 			continue
 		}
 		stays := func(record *catalogv1.Record) bool { return after.Has(catalog.RefOf(record)) }
-		for _, record := range liveTags(shown, group) {
-			if c.blind || !stays(record) {
-				return &Loss{Group: group, Central: c.central, Live: catalog.RefOf(record), Perhaps: stays(record)}
+		for _, live := range before.Tags(repo).Live() {
+			if ref := (catalog.Ref{Repository: repo, Tag: live.Name}); before.Has(ref) && !after.Has(ref) {
+				return &Loss{Group: group, Central: c.central, Live: ref}
 			}
 		}
 		all := len(shown)
@@ -163,33 +159,4 @@ func (v *View) WouldRemove(snap *catalog.Snapshot, last catalog.Ref) iter.Seq[*c
 			}
 		}
 	}
-}
-
-// liveTags returns those records of a repository that the last rollout moved, and the moving tags of earlier ones.
-func liveTags(shown []*catalogv1.Record, group string) (live []*catalogv1.Record) {
-	var latest *catalogv1.Record
-	for _, record := range shown {
-		if id, _ := lastRollout(record, group); id != "" && !catalog.Expired(record) {
-			if live = append(live, record); latest == nil || releasedLater(record, latest, group) {
-				latest = record
-			}
-		}
-	}
-	last, _ := lastRollout(latest, group)
-	return slices.DeleteFunc(live, func(record *catalogv1.Record) bool {
-		id, _ := lastRollout(record, group)
-		other := func(t catalog.Target) bool { return t.Descriptor.GetDigest() != catalog.ShownBy(record, group) }
-		return id != last && len(record.GetHistory()) == 0 && !slices.ContainsFunc(catalog.Content(record), other)
-	})
-}
-
-// narrows reports whether a filter certainly selects no tag that an earlier one left out.
-func narrows(f, earlier *catalogv1.TagFilter) bool {
-	within := func(some, all []string) bool {
-		return !slices.ContainsFunc(some, func(entry string) bool { return !slices.Contains(all, entry) })
-	}
-	sameRule := func(a, b *catalogv1.TagRule) bool { return proto.Equal(a, b) }
-	return earlier == nil || slices.EqualFunc(f.GetRules(), earlier.GetRules(), sameRule) &&
-		within(earlier.GetExclude(), f.GetExclude()) &&
-		(len(earlier.GetInclude()) == 0 || len(f.GetInclude()) > 0 && within(f.GetInclude(), earlier.GetInclude()))
 }

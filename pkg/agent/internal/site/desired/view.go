@@ -14,6 +14,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/tagfilter"
+	"github.com/fanout-io/fanout/internal/rules/keep"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -36,6 +37,7 @@ type View struct {
 	sharing    atomic.Pointer[Sharing]
 	missed     atomic.Pointer[map[catalog.Ref]*catalogv1.Record]
 	currents   byRepository[Current]
+	tags       byRepository[*keep.Repository]
 	naming     byRepository[map[string][]*catalogv1.Record]
 	containing byRepository[map[string][]string]
 	judgment   judgment
@@ -72,7 +74,7 @@ func (v *View) BeforeRecent(snap *catalog.Snapshot) uint64 {
 }
 
 // Keeps reports whether this group's registries should show a ref. With subscribe.keep and subscribe.tags they
-// show only some.
+// fetch only some, and the others stay until they are replaced.
 func (v *View) Keeps(ref catalog.Ref) bool { return v.KeepsIn(v.Catalog(), ref) }
 
 // KeepsIn is Keeps for a given snapshot.
@@ -83,9 +85,18 @@ func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.keptOf != snap {
-		v.keptOf, v.kept = snap, snap.Newest(snap.Keep()).For(v.config.Group).Under(snap.KeepRule())
+		v.keptOf, v.kept = snap, v.keptIn(snap)
 	}
 	return v.kept.Has(ref)
+}
+
+func (v *View) keptIn(snap *catalog.Snapshot) *catalog.Newest {
+	return snap.Newest(snap.Keep()).For(v.config.Group).Under(snap.KeepRule())
+}
+
+// Tags returns the tags of a repository among which subscribe.keep chooses for this group.
+func (v *View) Tags(snap *catalog.Snapshot, repo string) *keep.Repository {
+	return v.tags.get(snap, repo, func(*catalog.Snapshot, string) *keep.Repository { return v.keptIn(snap).Tags(repo) })
 }
 
 // SubscribedAt reports whether a group subscribes to a repository, and may read it, as far as this site knows.
@@ -123,11 +134,14 @@ func (v *View) KeptAt(group string, ref catalog.Ref) bool {
 // taken a place before it.
 func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64) bool {
 	snap := v.Catalog()
-	keep, rule := v.keepOf(snap, group)
-	if keep == 0 || revision >= snap.Position().GetRevision() || catalog.Tombstone(record) || catalog.IsPin(record) {
+	limit, rule := v.keepOf(snap, group)
+	if limit == 0 || revision >= snap.Position().GetRevision() || catalog.Tombstone(record) || catalog.IsPin(record) {
 		return true
 	}
 	image, changed := cmp.Or(catalog.SignedDigest(record.GetTag()), catalog.ShownBy(record, group)), 0
+	if rule.GetLive() && snap.Newest(limit).For(group).Under(rule).SparedSince(record.GetRepository(), revision)[image] {
+		return true
+	}
 	selects := tagfilter.For(rule.GetTags(), record.GetRepository())
 	var shown []*catalogv1.Record
 	for rec := range snap.Repository(record.GetRepository()) {
@@ -146,7 +160,7 @@ func (v *View) KeptSince(group string, record *catalogv1.Record, revision uint64
 		if rule != nil && catalog.ShownBy(rec, group) != image { // without a rule, tags count instead of images
 			newer[catalog.ShownBy(rec, group)] = true
 		} else if rule != nil && rec.GetRevision() <= revision {
-			return len(newer)+changed < int(keep)
+			return len(newer)+changed < int(limit)
 		}
 	}
 	return changed == 0

@@ -120,6 +120,18 @@ func (t *Table) Shows(repo string) (has bool, err error) {
 	return has, err
 }
 
+// Serves reports whether clients can pull an image by a tag that this site has delivered. In doubt they can't.
+func (t *Table) Serves(ref catalog.Ref, image string) bool {
+	st, err := t.Stored(ref)
+	if err != nil || st.Base == "" || st.Base != image {
+		return false
+	}
+	if p := t.Pending(ref); p != nil && p.GetDigest() != image {
+		return false // the registry has lost the tag, or was not asked since the record changed
+	}
+	return t.Unserved(ref) != image && !t.IsIncomplete(ref, image)
+}
+
 // InUse reports whether a repository is fanout's own, or has a tag in the catalog or in the registry.
 func (t *Table) InUse(repo string) (bool, error) {
 	if desired.OwnRepository(repo) {

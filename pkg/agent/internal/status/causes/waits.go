@@ -288,9 +288,6 @@ func SubscriptionWaits(l *desired.Loss) *treev1.Trouble {
 	case l.Tags > 0:
 		summary = fmt.Sprintf("the changed subscription waits for approval, because it would remove %d tags, which is "+
 			"more than half of all", l.Tags)
-	case l.Perhaps:
-		summary = fmt.Sprintf("the changed subscription waits for approval, because it selects more tags, and "+
-			"subscribe.keep may then remove the live release %s", l.Live)
 	default:
 		summary = fmt.Sprintf("the changed subscription waits for approval, because it would remove the live release %s",
 			l.Live)

@@ -23,7 +23,7 @@ func (o *Overview) WhyMissing(names *naming.Names, name, tag string) string {
 	if demand := snap.Demand(); demand != nil && !catalog.MatchScope(demand, repo) {
 		return site + " is not subscribed to a repository of this name"
 	}
-	record, _ := snap.Get(ref)
+	record, listed := snap.Get(ref)
 	if catalog.Tombstone(record) {
 		record = nil
 	}
@@ -33,8 +33,11 @@ func (o *Overview) WhyMissing(names *naming.Names, name, tag string) string {
 	switch {
 	case v.Cause == status.NotSelected, record == nil && !o.Desired.SelectedAt(o.Config.Group, ref):
 		return site + " is not subscribed to this tag"
-	case v.Cause == status.NotKept, record == nil && snap.Keep() > 0:
+	case v.Cause == status.NotKept:
 		return "the tag is not among the newest ones, to which " + site + " is subscribed"
+	case !listed && snap.Partial() != nil && o.Desired.Tags(snap, repo).IsFull():
+		// The catalog here lacks the records of old tags, so they look like those that never existed.
+		return site + " has no record of this tag: it may be mistyped, too new or too old; run 'fanoutctl why' at headquarters"
 	case record == nil || v.State.Is(states.Unsubscribed, states.Expired):
 		return ""
 	case v.Want == "":

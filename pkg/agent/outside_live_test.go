@@ -1,0 +1,179 @@
+package agent
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const everywhere = `{name: all, groups: ["**"]}`
+
+// startKeepingCity starts headquarters, a province, and a city that gets subscribe.keep from the settings.
+func startKeepingCity(t *testing.T, keep int) (hq, city *site) {
+	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
+	hq, city = sites["hq"], sites["sz"]
+	hq.treeSays("sz", "synced")
+	hq.applyGroups(false, fmt.Sprintf("{groups: ['hq/*/*'], subscribe: {keep: %d}}", keep))
+	hq.describes("hq/gd/sz", fmt.Sprint("subscribe.keep ", keep))
+	return hq, city
+}
+
+// build pushes a small image to each tag, a second apart, and returns the last digest.
+func (s *site) build(repo string, tags ...string) (digest string) {
+	for _, tag := range tags {
+		time.Sleep(time.Second)
+		digest = s.push(repo+":"+tag, image(100, 1))
+	}
+	return digest
+}
+
+// releaseTags returns the sorted tags of a repository, without signatures and pins.
+func (s *site) releaseTags(repo string) (tags []string) {
+	for tag, err := range s.registry.Tags(s.t.Context(), repo) {
+		if err == nil && catalog.IsRelease(tag) {
+			tags = append(tags, tag)
+		}
+	}
+	slices.Sort(tags)
+	return tags
+}
+
+// settlesOn checks the tags of a repository after the time that a site needs to remove tags and their records.
+func (s *site) settlesOn(repo, want string) {
+	s.t.Helper()
+	time.Sleep(2 * time.Minute)
+	if got := strings.Join(s.releaseTags(repo), " "); got != want {
+		s.t.Fatalf("%s has the tags %q of %s, want %q", s.name, got, repo, want)
+	}
+}
+
+// TestKeep_OnlyWhatHasArrivedCounts: the old images and their signatures outlast a shut link and a restart, and then leave
+// one by one.
+func TestKeep_OnlyWhatHasArrivedCounts(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city := startKeepingCity(t, 3)
+		signature := "app/web:" + catalog.SignatureTags(hq.build("app/web", "1.0"))[0]
+		signed := hq.push(signature, image(100, 1))
+		city.shows("app/web:1.2", hq.build("app/web", "1.1", "1.2"))
+		city.shows(signature, signed)
+
+		hq.stopLink("hq/gd/sz")
+		for _, tag := range []string{"2.0", "2.1", "2.2"} {
+			hq.push("app/web:"+tag, image(200<<10, 1))
+		}
+		city.settlesOn("app/web", "1.0 1.1 1.2")
+		city.kill()
+		city.start()
+		city.settlesOn("app/web", "1.0 1.1 1.2")
+		city.shows(signature, signed)
+
+		hq.applyBudget("{groups: [hq/gd/sz], link: [{rate: 200kbps}]}")
+		until(t, "the new images have replaced the old ones", func() bool {
+			tags := city.releaseTags("app/web")
+			if len(tags) < 3 {
+				t.Fatalf("the city has only %v", tags)
+			}
+			return strings.Join(tags, " ") == "2.0 2.1 2.2"
+		})
+		city.loses(signature)
+	})
+}
+
+// TestKeep_RefusedImageReplacesNothing: a Harbor has the new image, but serves it only after its scan.
+func TestKeep_RefusedImageReplacesNothing(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"},
+			spec{name: "sz", group: "hq/sz", fake: true, harbor: true, extra: "subscribe: {keep: 1}\n"})
+		hq, city := sites["hq"], sites["sz"]
+		old := hq.build("prod/web", "1")
+		city.shows("prod/web:1", old)
+		next := image(100, 1)
+		city.refuses(next.Manifest.Digest)
+		hq.push("prod/web:2", next)
+		city.stays("prod/web:1", old)
+		city.refuses()
+		time.Sleep(15 * time.Minute)
+		city.loses("prod/web:1")
+	})
+}
+
+// TestKeep_ChannelStays, however many builds and promotions follow. A new city gets it, too.
+func TestKeep_ChannelStays(t *testing.T) {
+	for repo, want := range map[string]string{"app/web": "1.0 1.3 1.4 live", "prod/web": "1.3 1.4 live"} {
+		t.Run(repo, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
+				hq, city := startKeepingCity(t, 2)
+				hq.stage()
+				live := hq.build(repo, "1.0")
+				hq.promote(repo+":1.0@"+live, "live", everywhere).in("succeeded", 1)
+				for _, tag := range []string{"1.1", "1.2", "1.3", "1.4"} {
+					hq.promote(repo+":"+tag+"@"+hq.build(repo, tag), "", everywhere).in("succeeded", 1)
+				}
+				city.settlesOn(repo, want)
+				city.intact(repo, live)
+				hq.where(repo+":live", "sz", inState("delivered"))
+
+				city.kill()
+				hq.build(repo, "1.5")
+				hq.where(repo+":live", "sz", inState("delivered"))
+				must(t, os.RemoveAll(city.dataPath("")))
+				city.start()
+				city.shows(repo+":live", live)
+			})
+		})
+	}
+}
+
+// TestKeep_VersionsComeAndGo: only the last promoted version is live, and another promotion brings an earlier one back.
+func TestKeep_VersionsComeAndGo(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city := startKeepingCity(t, 1)
+		for _, version := range []string{"v1", "v2", "3fa9c1e", "v3"} {
+			hq.promote("app/web:test@"+hq.build("app/web", "test"), version, everywhere).in("succeeded", 1)
+		}
+		hq.build("app/web", "test")
+		city.settlesOn("app/web", "test v3")
+
+		again := hq.promote("app/web:v1", "", everywhere)
+		again.in("succeeded", 1)
+		if city.gone("app/web:v1") == nil {
+			t.Error("the rollout has succeeded, and the city lacks its tag")
+		}
+		city.settlesOn("app/web", "test v1")
+		if third := hq.promote("app/web:v1", "", everywhere); third != again {
+			t.Error("the promotion of a live tag has started a rollout")
+		}
+	})
+}
+
+// TestKeep_PinSparesTags: a pin keeps the tags of its image, and brings them back. They still follow headquarters.
+func TestKeep_PinSparesTags(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city := startKeepingCity(t, 1)
+		running := image(100, 1)
+		for _, tag := range []string{"1.0", "moves", "goes"} {
+			hq.push("app/web:"+tag, running)
+		}
+		hq.build("app/web", "1.1")
+		city.settlesOn("app/web", "1.1")
+
+		pin := "app/web@" + running.Manifest.Digest
+		_, err := hq.publishes(&adminv1.PublishRequest{Ref: pin})
+		must(t, err)
+		hq.build("app/web", "1.2")
+		city.settlesOn("app/web", "1.0 1.2 goes moves")
+
+		hq.unpublish("app/web:goes")
+		city.shows("app/web:moves", hq.build("app/web", "moves"))
+		city.settlesOn("app/web", "1.0 moves")
+		hq.unpublish(pin)
+		city.settlesOn("app/web", "moves")
+	})
+}
