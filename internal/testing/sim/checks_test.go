@@ -35,7 +35,8 @@ func (t *site) checkMove(name, digest string) {
 	case f == nil || !slices.Contains(f.values[t.group], digest):
 		s.violated("least reach: %s shows %s as %s, which was not published for it", t.name, name, short(digest))
 	case digest == "" && t.group.trims && !f.isPin():
-		f.shown[t] = append(f.shown[t], "") // checkKept judges what remains
+		t.checkRemoval(f)
+		f.shown[t] = append(f.shown[t], "")
 	case time.Now().Before(f.thaw) && (t.group == f.frozen || t.group.parent == f.frozen && !t.group.mayFallBack()):
 		s.violated("frozen: %s has moved %s during the freeze of %s", t.name, name, f.frozen.path)
 	case f.forgotten:
@@ -68,6 +69,7 @@ func (s *sim) watch() {
 	every(10*time.Second, s.checkCatalog)
 	every(time.Second, s.checkSpool)
 	every(time.Second, s.checkServes)
+	every(3*time.Second, s.checkPullable)
 	every(5*time.Second, func(r *rand.Rand) {
 		pick(r, s.sites...).readCounters()
 		s.checkLinks()

@@ -127,7 +127,7 @@ func slowUplink(s *sim, r *rand.Rand) action {
 func applyBudget(s *sim, r *rand.Rand) action {
 	g, kbit, lasts := pick(r, s.groups...), pick[int64](r, 0, 0, 64, 256), between(r, time.Second, 2*time.Minute)
 	budget := &catalogv1.Budget{Name: path.Base(g.path), Groups: []string{g.path}}
-	periods, links := []*catalogv1.RatePeriod{{Days: 0x7f, To: 24 * 60, Rate: kbit * 1000}}, "the link to"
+	periods, links := allDay(kbit), "the link to"
 	if g.parent == nil || len(g.children) > 0 && r.IntN(3) == 0 {
 		budget.Children, links = periods, "the children of"
 	} else {
@@ -138,25 +138,36 @@ func applyBudget(s *sim, r *rand.Rand) action {
 		what = fmt.Sprintf("give %s %s a budget of %d kbit/s during the next minute", links, g.path, kbit)
 	}
 	return action{what: what, locks: []string{g.path + " budget"}, do: func() {
-		set := func(req *adminv1.SetBudgetsRequest) error {
-			_, err := ask(s.hq(), (*process).SetBudgets, req)
-			return err
-		}
 		if next := time.Now().UTC().Add(time.Minute).Truncate(time.Minute); scheduled {
 			periods[0].From = uint32(next.Hour()*60 + next.Minute())
 			periods[0].To, lasts = periods[0].From+1, time.Until(next)+time.Minute
 		}
-		s.until("the budget of "+g.path+" is stored", func() error {
-			return set(&adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{budget}, Upsert: true})
-		})
-		if s.sleep(lasts); scheduled {
-			return
+		remove := s.setBudget(budget)
+		s.sleep(lasts)
+		if !scheduled {
+			remove()
 		}
-		s.until("the budget of "+g.path+" is deleted", func() error {
+	}}
+}
+
+func allDay(kbit int64) []*catalogv1.RatePeriod {
+	return []*catalogv1.RatePeriod{{Days: 0x7f, To: 24 * 60, Rate: kbit * 1000}}
+}
+
+func (s *sim) setBudget(budget *catalogv1.Budget) (remove func()) {
+	set := func(req *adminv1.SetBudgetsRequest) error {
+		_, err := ask(s.hq(), (*process).SetBudgets, req)
+		return err
+	}
+	s.until("the budget of "+budget.GetName()+" is stored", func() error {
+		return set(&adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{budget}, Upsert: true})
+	})
+	return func() {
+		s.until("the budget of "+budget.GetName()+" is deleted", func() error {
 			err := set(&adminv1.SetBudgetsRequest{Remove: []string{budget.GetName()}})
 			return unless(err == nil || status.Code(err) == codes.NotFound, "%v", err) // an earlier attempt may have worked
 		})
-	}}
+	}
 }
 
 func wipeRegistry(s *sim, r *rand.Rand) action {
@@ -279,7 +290,7 @@ func (t *site) wipe() (done bool) {
 			for _, t := range t.registryUsers() {
 				t.wiped = time.Now()
 				for _, f := range s.refs {
-					f.lost[t] = f.lost[t] || t.shows(f) != ""
+					t.loses(f)
 				}
 			}
 		})
@@ -340,7 +351,7 @@ func deleteBelow(s *sim, r *rand.Rand) action {
 		s.still(func() {
 			if t.shows(f) != "" {
 				for _, user := range t.registryUsers() {
-					s.locked(func() { f.lost[user] = true })
+					s.locked(func() { user.loses(f) })
 				}
 				t.registry.deleteTag(f.repo, f.tag)
 			}

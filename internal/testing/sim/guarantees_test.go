@@ -249,3 +249,64 @@ func TestLogsAreLostOneAfterAnother(t *testing.T) {
 		s.converge()
 	})
 }
+
+// startWithKeep starts headquarters, and a city with subscribe.keep.
+func startWithKeep(s *sim, spec groupSpec, repo string) (*group, pipeline) {
+	city := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "city", spec)
+	city.trims = true
+	s.start()
+	return city, pipeline{s, rand.New(rand.NewPCG(1, 1)), repo}
+}
+
+// TestKeepWaitsForNewerImages: a city learns of three builds while its link is shut, and its members crash.
+func TestKeepWaitsForNewerImages(t *testing.T) {
+	scenario(t, func(s *sim) {
+		city, p := startWithKeep(s, groupSpec{registries: 2, witness: true, keep: 2}, "app/shop")
+		p.deliverBuilds(2)
+		s.converge()
+		lift := s.limitLink(city, 0)
+		s.sleep(5 * time.Second)
+		p.deliverBuilds(3)
+		for _, member := range city.sites {
+			member.crash(false)
+			member.boot()
+			s.sleep(30 * time.Second)
+		}
+		s.disturb(city)()
+		lift()
+		s.converge()
+	})
+}
+
+// TestKeepSparesLiveTags: builds and the promotions of versions follow a promotion to a channel.
+func TestKeepSparesLiveTags(t *testing.T) {
+	scenario(t, func(s *sim) {
+		_, p := startWithKeep(s, groupSpec{registries: 1, embedded: true, keep: 1}, "")
+		for _, p.repo = range []string{"app/shop", stagedProject + "shop"} {
+			p.promoteAs(p.build(), p.channel("live"))
+			for range 2 {
+				p.promoteAs(p.build(), p.nextVersion())
+				p.deliverBuilds(2)
+				s.converge()
+				p.promoteAndRollBack(p.channel("live"))
+			}
+		}
+		s.converge()
+	})
+}
+
+// TestKeepSparesPinnedTags: one image is pinned while the city has its tag, and another when that tag is long gone.
+func TestKeepSparesPinnedTags(t *testing.T) {
+	scenario(t, func(s *sim) {
+		_, p := startWithKeep(s, groupSpec{registries: 1, harbor: true, keep: 1}, "app/shop")
+		gone := p.build()
+		unpin := s.pin(p.build())
+		s.converge()
+		p.deliverBuilds(8)
+		s.converge()
+		s.pin(gone)
+		s.converge()
+		unpin()
+		s.converge()
+	})
+}

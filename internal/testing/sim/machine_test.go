@@ -145,6 +145,7 @@ func jumpClock(s *sim, r *rand.Rand) action {
 	}
 	what := fmt.Sprintf("the clock of the %s of %s is %s ahead for %s, with pushes to %%s", hosts, t.name, ahead, lasts)
 	a := s.onRef(r, what, func(f *ref) {
+		s.locked(func() { t.group.jumped = true })
 		set(ahead)
 		s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
 		s.sleep(lasts)

@@ -27,6 +27,8 @@ type ref struct {
 	shown map[*site][]string
 	// lost has the sites at which a fault has removed the tag, until the agent puts it again.
 	lost map[*site]bool
+	// countsUntil is until when each site may count the tag for subscribe.keep, after a person or a fault has removed it.
+	countsUntil map[*site]time.Time
 	// stray has the digest that each site showed when its agent last lost its data.
 	stray map[*site]string
 	// changing is set from the start of a change until it is in the catalog, with revision at the latest.
@@ -38,6 +40,10 @@ type ref struct {
 	expired, forgotten bool
 	// version is the place of the tag among those of its repository; 0 if the model does not know it.
 	version int
+	// live is set for a channel, such as "live", and for the last promoted version of a repository.
+	live bool
+	// promoted is the place of a version among the promoted ones; 0 for all other tags.
+	promoted int
 	// frozen is a group that was frozen before the tag was pushed, and stays so until thaw.
 	frozen *group
 	thaw   time.Time
@@ -50,7 +56,7 @@ func (s *sim) ref(name string) *ref {
 	if s.refs[name] == nil {
 		f := &ref{
 			name: name, values: map[*group][]string{}, reached: map[*site]int{}, shown: map[*site][]string{},
-			lost: map[*site]bool{}, stray: map[*site]string{},
+			lost: map[*site]bool{}, countsUntil: map[*site]time.Time{}, stray: map[*site]string{},
 		}
 		f.repo, f.tag, _ = strings.Cut(name, ":")
 		for _, g := range s.groups {
@@ -97,17 +103,20 @@ func (f *ref) String() string { return f.name }
 
 func (f *ref) isPin() bool { return strings.HasPrefix(f.tag, pinPrefix) }
 
+// mayLeaveOut reports whether subscribe.keep can apply to a tag at the site. s.mu is held.
+func (t *site) mayLeaveOut(f *ref) bool { return t.group.trims && !f.isPin() && !f.live }
+
 // excused reports whether the site lacks a tag for a good reason: subscribe.keep may leave it out, or it has expired
 // and the site did not have it then. s.mu is held.
 func (t *site) excused(f *ref) bool {
-	return t.shows(f) == "" && (t.group.trims && !f.isPin() || f.expired && (len(f.shown[t]) == 0 || f.lost[t])) ||
+	return t.shows(f) == "" && (t.mayLeaveOut(f) || f.expired && (len(f.shown[t]) == 0 || f.lost[t])) ||
 		t.strays(f)
 }
 
 // mayRemove reports whether a newer tag may have taken the place of a ref in subscribe.keep. The site is then synced
 // before it has removed the tag. s.mu is held.
 func (t *site) mayRemove(f *ref) bool {
-	return t.group.trims && !f.isPin() && f.last(t.group) != "" && slices.ContainsFunc(t.s.allRefs(), func(other *ref) bool {
+	return t.mayLeaveOut(f) && f.last(t.group) != "" && slices.ContainsFunc(t.s.allRefs(), func(other *ref) bool {
 		return other.repo == f.repo && !other.isPin() && (other.changing || other.revision > f.revision)
 	})
 }
@@ -115,7 +124,7 @@ func (t *site) mayRemove(f *ref) bool {
 // strays reports whether subscribe.keep may leave a tag as it is, because the agent can't know that it has put it.
 // s.mu is held.
 func (t *site) strays(f *ref) bool {
-	return t.group.trims && !f.isPin() && f.last(t.group) != "" && f.stray[t] != "" && f.stray[t] == t.shows(f)
+	return t.mayLeaveOut(f) && f.last(t.group) != "" && f.stray[t] != "" && f.stray[t] == t.shows(f)
 }
 
 // image is an image or an index in one repository, with its signatures.

@@ -100,6 +100,7 @@ func (s *sim) startRelease(r *rand.Rand, services []string, canary *group, req *
 	p, version := promotion{sim: s, before: map[*ref]string{}, after: map[*ref]string{}}, fmt.Sprint(":v", r.Uint32())
 	for _, name := range services {
 		source, live := s.ref(stagedProject+name+version), s.ref(stagedProject+name+":live")
+		s.locked(func() { live.live = true })
 		img := s.newImage(r, source, layerSize(r))
 		s.pushOrPublish(r, source, img)
 		req.As, req.Refs = live.tag, append(req.Refs, source.name)

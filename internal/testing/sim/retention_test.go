@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -84,6 +83,7 @@ func (t *site) collect(ownClients int) {
 			user.wiped = time.Now()
 		}
 		t.registry.collect()
+		t.checkPullable()
 		for _, img := range held {
 			if !t.holds(img) {
 				s.violated("durable: %s has deleted the tag of %s without a hold", t.name, short(img.top.Digest))
@@ -164,9 +164,9 @@ func pushVersions(s *sim, r *rand.Rand) action {
 	return action{what: what, locks: []string{trueClocks}, do: func() {
 		var f *ref
 		for range times {
-			s.versions++
-			f = s.ref(fmt.Sprint("app/versions:1.", s.versions))
-			s.locked(func() { f.version = s.versions })
+			place := s.nextPlace()
+			f = s.ref(fmt.Sprint("app/versions:1.", place))
+			s.locked(func() { f.version = place })
 			s.pushOrPublish(r, f, s.newImage(r, f, 1<<10))
 			s.sleep(between(r, time.Second, 5*time.Second)) // Harbor's times are whole seconds
 		}
@@ -176,33 +176,12 @@ func pushVersions(s *sim, r *rand.Rand) action {
 	}}
 }
 
-// checkKept returns an error unless the site shows as many images of each repository as subscribe.keep allows, and the
-// newest ones where the model knows their order. An expired image takes no place. s.mu is held.
-func (t *site) checkKept() error {
-	g, repos := t.group, map[string][]*ref{}
-	for _, f := range t.s.refs {
-		if g.trims && g.demands(f.repo) && !f.isPin() && f.last(g) != "" && !f.expired {
-			repos[f.repo] = append(repos[f.repo], f)
-		}
-	}
-	var errs []error
-	for repo, refs := range repos {
-		slices.SortFunc(refs, func(a, b *ref) int { return b.version - a.version })
-		want, keep := len(refs), cmp.Or(g.keep, g.givenKeep)
-		if keep > 0 {
-			want = min(want, keep)
-		}
-		shown := slices.DeleteFunc(slices.Clone(refs), func(f *ref) bool { return t.shows(f) != f.last(g) })
-		for i := len(shown) - 1; i >= 0 && len(shown) > want; i-- {
-			if t.strays(shown[i]) {
-				shown = slices.Delete(shown, i, i+1)
-			}
-		}
-		if len(shown) != want || refs[0].version > 0 && !slices.Equal(shown, refs[:want]) {
-			errs = append(errs, fmt.Errorf("%s has keep: %d, but shows %v of %d in %s", t.name, keep, shown, len(refs), repo))
-		}
-	}
-	return errors.Join(errs...)
+// nextPlace returns a number for ref.version that is higher than all earlier ones.
+func (s *sim) nextPlace() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.versions++
+	return s.versions
 }
 
 // resubscribe changes subscribe.keep of a city, or its repositories, and restarts its members one by one.
@@ -268,6 +247,7 @@ func citiesRequest(values *catalogv1.GroupValues, allowRemovals bool) *adminv1.S
 }
 
 func (s *sim) applyToCities(values *catalogv1.GroupValues, allowRemovals bool) {
+	s.locked(func() { s.givenKeeps = append(s.givenKeeps, int(values.GetKeep())) })
 	s.until("the settings of the cities are stored", func() error {
 		_, err := ask(s.hq(), (*process).SetGroupConfigs, citiesRequest(values, allowRemovals))
 		return err

@@ -57,8 +57,10 @@ type sim struct {
 	locks  map[string]bool
 	// rebuilt counts the layers that have come as deltas.
 	rebuilt int64
-	// versions counts the tags of pushVersions.
+	// versions is the last result of nextPlace.
 	versions int
+	// givenKeeps has each subscribe.keep that headquarters has set for the cities.
+	givenKeeps []int
 
 	logMu sync.Mutex
 	story strings.Builder

@@ -275,28 +275,16 @@ func TestLowerKeepThatHeadquartersCannotStore(t *testing.T) {
 	})
 }
 
-// TestKeepThatWaitsForApproval: a lower subscribe.keep empties no repository, so only a live release can make it wait.
-// The tree converges when the change is allowed.
-func TestKeepThatWaitsForApproval(t *testing.T) {
+// TestLowerKeepSparesTheLiveTag: a city gets a subscribe.keep that has room only for a build after the live release.
+func TestLowerKeepSparesTheLiveTag(t *testing.T) {
 	scenario(t, func(s *sim) {
-		city := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "city", groupSpec{registries: 1, keep: 3})
-		city.trims = true
-		s.start()
-		r, first, live := rand.New(rand.NewPCG(1, 1)), s.ref("app/web:1"), s.ref("app/web:live")
-		img := s.newImage(r, first, 1<<10)
-		s.publish(r, first, img)
-		s.expect(live, img.top.Digest, s.groups...)
-		s.awaitPhase(s.promote(&adminv1.StartRolloutRequest{Refs: []string{first.name}, As: "live"}), "succeeded")
-		s.settle(live)
-		s.sleep(2 * time.Second)
-		second := s.ref("app/web:2")
-		s.publish(r, second, s.newImage(r, second, 1<<10))
+		city, p := startWithKeep(s, groupSpec{registries: 1, keep: 3}, "app/web")
+		p.promoteAs(p.build(), p.channel("live"))
+		p.deliverBuilds(2)
 		s.locked(func() { city.keep = 1 })
 		city.sites[0].stop()
 		city.sites[0].boot()
-		if s.sleep(time.Minute); city.sites[0].shows(live) == "" {
-			s.fail("the live release was removed without an approval")
-		}
+		s.until("the city has removed one build, without an approval", s.equal)
 		s.converge()
 	})
 }

@@ -51,7 +51,7 @@ var actions = slices.Concat(workloads, []kind{
 	{60, breakUplink}, {30, slowUplink}, {50, isolateMember}, {50, fillDisk}, {40, jumpClock},
 	{40, hangDisk}, {40, damageDatabase},
 
-	{25, applyKeep},
+	{25, applyKeep}, {35, promoteAndBuild}, {35, pinAndBuild}, {35, buildBehindBudget},
 })
 
 // action is one line of a schedule.
@@ -172,7 +172,7 @@ func (s *sim) drawTree(r *rand.Rand) {
 	hq := s.addGroup(nil, "hq", spec(85))
 	north, south := s.addGroup(hq, "north", spec(70)), s.addGroup(hq, "south", spec(0))
 	for i, province := range []*group{north, south, north}[:2+r.IntN(2)] {
-		city := spec(10)
+		city := spec(20)
 		city.fallback = r.IntN(3) == 0
 		s.addGroup(province, fmt.Sprint("city", i+1), city)
 	}

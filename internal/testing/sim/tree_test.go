@@ -65,6 +65,10 @@ type group struct {
 	traffic  traffic
 	// givenKeep is the subscribe.keep that headquarters sets for it.
 	givenKeep int
+	// ownKeeps has each subscribe.keep with which a member has started.
+	ownKeeps []int
+	// jumped is set once one of its clocks has jumped.
+	jumped bool
 	// trims is set once it has had a subscribe.keep.
 	trims bool
 	// wavers is set while a change of secrets, here or below, is not known everywhere. wavered stays set.
@@ -281,6 +285,7 @@ func (t *site) boot() {
 	p := &process{
 		Process: t.host.Process(), dataDir: t.dataDir(), stopped: make(chan struct{}), counted: map[string]int64{},
 	}
+	s.locked(func() { t.group.ownKeeps = append(t.group.ownKeeps, t.group.keep) })
 	cfg, err := config.Parse(t.name+".yaml", []byte(t.config(p.dataDir)), func(string) (string, bool) { return "", false })
 	s.must(err)
 	conn, err := grpc.NewClient("passthrough:///socket", grpc.WithTransportCredentials(insecure.NewCredentials()),

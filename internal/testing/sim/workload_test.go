@@ -170,22 +170,28 @@ func pin(s *sim, r *rand.Rand) action {
 		what += "; unpublish the pin after " + after.String()
 	}
 	return s.onRef(r, what, func(f *ref) {
-		img := s.newImage(r, f, layerSize(r))
-		s.pushOrPublish(r, f, img)
-		name := f.repo + "@" + img.top.Digest
-		pinned := s.ref(img.pinName())
-		s.expect(pinned, img.top.Digest, s.groups...)
-		s.until("pin "+name, func() error {
-			_, err := ask(s.hq(), all((*process).Publish), &adminv1.PublishRequest{Ref: name})
-			return err
-		})
-		s.settle(pinned)
-		if s.pushOrPublish(r, f, s.newImage(r, f, layerSize(r))); !ends {
-			return
+		s.pushOrPublish(r, f, s.newImage(r, f, layerSize(r)))
+		unpin := s.pin(f)
+		s.pushOrPublish(r, f, s.newImage(r, f, layerSize(r)))
+		if ends {
+			s.sleep(after)
+			unpin()
 		}
-		s.sleep(after)
-		s.unpublish(pinned, name)
 	})
+}
+
+// pin pins the current image of a tag.
+func (s *sim) pin(f *ref) (unpin func()) {
+	var img *image
+	s.locked(func() { img = s.images[f.last(s.hq())] })
+	name, pinned := f.repo+"@"+img.top.Digest, s.ref(img.pinName())
+	s.expect(pinned, img.top.Digest, s.groups...)
+	s.until("pin "+name, func() error {
+		_, err := ask(s.hq(), all((*process).Publish), &adminv1.PublishRequest{Ref: name})
+		return err
+	})
+	s.settle(pinned)
+	return func() { s.unpublish(pinned, name) }
 }
 
 // unpublish deletes a ref, which the command knows by a name.
