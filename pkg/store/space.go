@@ -56,14 +56,21 @@ func (sp *Spool) addLocked(e *entry) {
 	sp.used += e.size
 }
 
-// reserveLocked frees space for size bytes. It evicts the least recently used entries that are not open,
-// committed blobs before ingests. If that would not free enough, it evicts nothing.
+// reserveLocked frees space for size bytes. If that is not possible, it evicts nothing.
 func (sp *Spool) reserveLocked(digest string, size int64) (trash []dropped, err error) {
-	need := sp.used + size - sp.limit
-	if need <= 0 {
-		return nil, nil
+	limit := sp.limitLocked()
+	victims, enough := sp.victimsLocked(sp.used + size - limit)
+	if !enough {
+		return nil, fmt.Errorf("%w: %s needs %s, but %s of %s are in use, and too little of that can be "+
+			"evicted because it is being read or received",
+			ErrSpoolFull, digest, phrase.Bytes(size), phrase.Bytes(sp.used), phrase.Bytes(limit))
 	}
-	var victims []*entry
+	return sp.evictLocked(victims), nil
+}
+
+// victimsLocked chooses entries that free some bytes: the least recently used ones that are not open, committed blobs
+// before ingests.
+func (sp *Spool) victimsLocked(need int64) (victims []*entry, enough bool) {
 	for _, committed := range []bool{true, false} {
 		for el := sp.lru.Front(); el != nil && need > 0; el = el.Next() {
 			if e := el.Value.(*entry); e.open == 0 && e.committed == committed && e.size > 0 {
@@ -72,17 +79,16 @@ func (sp *Spool) reserveLocked(digest string, size int64) (trash []dropped, err 
 			}
 		}
 	}
-	if need > 0 {
-		return nil, fmt.Errorf("%w: %s needs %s, but %s of %s are in use, and too little of that can be "+
-			"evicted because it is being read or received",
-			ErrSpoolFull, digest, phrase.Bytes(size), phrase.Bytes(sp.used), phrase.Bytes(sp.limit))
-	}
+	return victims, need <= 0
+}
+
+func (sp *Spool) evictLocked(victims []*entry) (trash []dropped) {
 	for _, e := range victims {
 		trash = append(trash, sp.dropLocked(e, errEvicted)...)
 		sp.evictedBlobs.Add(1)
 		sp.evictedBytes.Add(e.size)
 	}
-	return trash, nil
+	return trash
 }
 
 var errEvicted = fmt.Errorf("%w: evicted", ErrNotFound)

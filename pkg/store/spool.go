@@ -57,6 +57,8 @@ type Spool struct {
 	cache           *cache
 	log             *slog.Logger
 	limit           int64
+	least           int64        // the limit on a full disk
+	room            func() int64 // may be nil
 	checkpointEvery int64
 	trashSeq        atomic.Uint64
 	hashed          atomic.Int64

@@ -42,6 +42,11 @@ type Config struct {
 	Dir string
 	// SpoolBytes bounds the blobs on disk. 0 means DefaultSpoolBytes.
 	SpoolBytes int64
+	// Room, if set, returns how many more bytes the spool may write to its disk, which may be negative. It must not call
+	// the store.
+	Room func() int64
+	// LeastSpoolBytes is how much the spool may hold whatever Room returns, within SpoolBytes.
+	LeastSpoolBytes int64
 	// ManifestBytes bounds the cache of manifests. 0 means DefaultManifestBytes.
 	ManifestBytes int64
 	// CheckpointBytes is how much of a blob is hashed between two checkpoints. 0 means
@@ -132,7 +137,10 @@ func Open(cfg Config) (_ *Store, err error) {
 	}
 	s.spool = &Spool{
 		dir: filepath.Join(cfg.Dir, "spool"), disk: s.disk, cache: s.cache, log: cfg.Logger,
-		limit: cfg.SpoolBytes, checkpointEvery: cfg.CheckpointBytes,
+		limit: cfg.SpoolBytes, least: cfg.SpoolBytes, room: cfg.Room, checkpointEvery: cfg.CheckpointBytes,
+	}
+	if cfg.Room != nil {
+		s.spool.least = min(max(cfg.LeastSpoolBytes, PieceSize), cfg.SpoolBytes)
 	}
 	if err := s.spool.load(lastBoot != boot); err != nil {
 		return nil, fmt.Errorf("opening the spool: %w", err)

@@ -49,7 +49,7 @@ func (sp *Spool) Window(digest string, size, from int64) (*Window, error) {
 	if size < 0 || size > maxBlob || from < 0 || from > size {
 		return nil, fmt.Errorf("%w: window for %s from byte %d of %d", ErrInvalid, digest, from, size)
 	}
-	w := &Window{sp: sp, digest: digest, size: size, capacity: windowCapacity(sp.limit, size),
+	w := &Window{sp: sp, digest: digest, size: size, capacity: windowCapacity(sp.least, size),
 		changed: make(chan struct{}), ahead: map[int64]bool{}}
 	if w.capacity > sp.limit {
 		return nil, fmt.Errorf("%w: the whole spool has %s (%d bytes), less than one piece: raise limits.spool",
@@ -89,7 +89,7 @@ func windowCapacity(limit, size int64) int64 {
 }
 
 // WindowRoom returns how many bytes of a blob of that size can be in a window at once.
-func (sp *Spool) WindowRoom(size int64) int64 { return windowCapacity(sp.limit, size) }
+func (sp *Spool) WindowRoom(size int64) int64 { return windowCapacity(sp.least, size) }
 
 func (sp *Spool) addWindow(w *Window) ([]dropped, error) {
 	sp.mu.Lock()
@@ -98,7 +98,7 @@ func (sp *Spool) addWindow(w *Window) ([]dropped, error) {
 		return nil, ErrClosed
 	}
 	// Blobs that do not fit into their windows take long. Leave half of the spool to others.
-	if w.capacity < w.size && sp.windowed > 0 && sp.windowed+w.capacity > sp.limit/2 {
+	if w.capacity < w.size && sp.windowed > 0 && sp.windowed+w.capacity > sp.limitLocked()/2 {
 		return nil, fmt.Errorf("%w: %s waits until other blobs have passed", ErrSpoolFull, w.digest)
 	}
 	trash, err := sp.reserveLocked(w.digest, w.capacity)

@@ -1,0 +1,77 @@
+package store
+
+import (
+	"os"
+	"path/filepath"
+)
+
+// The spool shares its disk. So beside its limit it obeys Config.Room, and gives space back when it is asked to.
+
+// limitLocked returns how many bytes the spool may hold now.
+func (sp *Spool) limitLocked() int64 {
+	if sp.room == nil {
+		return sp.limit
+	}
+	room := sp.room()
+	if room >= sp.limit {
+		return sp.limit
+	}
+	written := sp.used - sp.footprintLocked().Unwritten
+	return min(max(written+room, sp.least), sp.limit)
+}
+
+// Footprint describes the bytes that Spool.Usage counts.
+type Footprint struct {
+	// Unwritten bytes are reserved, and may not be on the disk yet.
+	Unwritten int64
+	// Idle bytes belong to blobs that nobody reads or writes. Shrink can evict them.
+	Idle int64
+}
+
+// Footprint returns how the spool uses its disk.
+func (sp *Spool) Footprint() Footprint {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	return sp.footprintLocked()
+}
+
+func (sp *Spool) footprintLocked() Footprint {
+	f := Footprint{Unwritten: sp.windowed}
+	for _, e := range sp.entries {
+		if !e.committed {
+			f.Unwritten += e.size - e.status().Received
+		}
+		if e.open == 0 {
+			f.Idle += e.size
+		}
+	}
+	return f
+}
+
+// Shrink evicts idle blobs of at least some bytes if it can, and whatever else the disk has no room for. Complete blobs
+// go before unfinished ones.
+func (sp *Spool) Shrink(bytes int64) {
+	sp.mu.Lock()
+	var trash []dropped
+	if !sp.closed {
+		victims, _ := sp.victimsLocked(max(bytes, sp.used-sp.limitLocked()))
+		trash = sp.evictLocked(victims)
+	}
+	sp.mu.Unlock()
+	sp.unlink(trash)
+}
+
+// ShrinkClosed deletes files of the spool in a store's directory until enough reports true. It is for a disk that is
+// too full to open the store. Nobody may have the store open.
+func ShrinkClosed(dir string, enough func() bool) {
+	sp := &Spool{dir: filepath.Join(dir, "spool")}
+	for _, dir := range []string{sp.trashDir(), sp.unverifiedDir(), sp.blobDir(), sp.ingestDir()} {
+		files, _ := os.ReadDir(dir)
+		for _, f := range files {
+			if enough() {
+				return
+			}
+			_ = os.Remove(filepath.Join(dir, f.Name())) // Open removes the other file of an ingest
+		}
+	}
+}
