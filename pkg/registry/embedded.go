@@ -51,6 +51,9 @@ type EmbeddedConfig struct {
 	Forget func(repo string, digests ...string) error
 	// Collected, if set, is called with the result of each collection.
 	Collected func(Collection, error)
+	// Admit, if set, returns an error if the disk has no space for some more bytes of an upload. The client gets its text
+	// with status 507. own is true for clients of Embedded.Client.
+	Admit func(ctx context.Context, bytes int64, own bool) error
 	// Platforms that an index must have; the zero value: all that it names.
 	Platforms PlatformSelector
 	// TLS, if set, makes it serve HTTPS.
@@ -106,7 +109,7 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 		Dir: cfg.Dir, Listen: cfg.Listen, Listener: cfg.Listener,
 		HookURL: cfg.HookURL, Notify: cfg.Notify, HookSecret: cfg.HookSecret,
 		Collect: cfg.Collect, Grace: cfg.Grace, Keep: cfg.Keep, Forget: cfg.Forget,
-		KeepPrevious: cfg.KeepPrevious, Private: cfg.Private, WhyMissing: cfg.WhyMissing,
+		KeepPrevious: cfg.KeepPrevious, Private: cfg.Private, WhyMissing: cfg.WhyMissing, Admit: cfg.Admit,
 		LeftOut: cfg.Platforms.leftOut, TLS: cfg.TLS, Logger: cfg.Logger, Env: cfg.Env.OrReal(),
 	}
 	if cfg.Auth != nil {
@@ -158,6 +161,39 @@ func (e *Embedded) Run(ctx context.Context) error { return e.r.Run(ctx) }
 func (e *Embedded) Collect(ctx context.Context) (Collection, error) {
 	c, err := e.r.Collect(ctx)
 	return Collection(c), err
+}
+
+// ReclaimOptions describes a collection for a disk that is short of space.
+type ReclaimOptions struct {
+	// Grace replaces a longer EmbeddedConfig.Grace. It should be several seconds at least.
+	Grace time.Duration
+	// PreviousUntil ends EmbeddedConfig.KeepPrevious for the images that tags have left until then.
+	PreviousUntil time.Time
+	// Uploading, if set, reports whether the caller will continue an upload.
+	Uploading func(repo, id string) bool
+	// OnlyTags ignores EmbeddedConfig.Keep, and the errors of EmbeddedConfig.Forget.
+	OnlyTags bool
+}
+
+// Reclaim removes the uploads that nobody continues, and collects garbage now, unless EmbeddedConfig.Collect is 0. It spares
+// the unfinished pushes of other clients than those of Embedded.Client.
+func (e *Embedded) Reclaim(ctx context.Context, o ReclaimOptions) error {
+	return e.r.Reclaim(ctx, embedded.ReclaimOptions(o))
+}
+
+// Reclaimable says how many bytes Reclaim could free.
+type Reclaimable struct {
+	// Garbage only waits for its grace period. Tagged is kept only by expendable tags.
+	Garbage, Tagged int64
+	// Previous is kept by the previous images of tags. The key is the ReclaimOptions.PreviousUntil that frees it.
+	Previous map[time.Time]int64
+}
+
+// Reclaimable measures what could be removed, and removes nothing. expendable selects the tags that the caller is willing
+// to delete.
+func (e *Embedded) Reclaimable(ctx context.Context, o ReclaimOptions, expendable func(repo, tag string) bool) (Reclaimable, error) {
+	r, err := e.r.Reclaimable(ctx, embedded.ReclaimOptions(o), expendable)
+	return Reclaimable(r), err
 }
 
 // DropDamaged removes the content of a digest, blob or manifest, from the registry's storage if its bytes

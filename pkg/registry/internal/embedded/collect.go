@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
@@ -46,7 +47,9 @@ type collector struct {
 	forget func(repo string, digests ...string) error
 	// previous returns how long a manifest stays after a tag has moved away from it. It may be nil.
 	previous func() time.Duration
-	step     func(op string) error // set by tests to stop it at a step
+	// previousUntil ends that time early for the manifests that tags have left until then.
+	previousUntil time.Time
+	step          func(op string) error // set by tests to stop it at a step
 }
 
 const (
@@ -226,7 +229,9 @@ func (c *collector) moveAndRemove(dir, stamp string, cutoff time.Time) (taken bo
 		return false, err
 	}
 	away := filepath.Join(c.root, collectedDir, rel)
-	if err := os.MkdirAll(filepath.Dir(away), 0o777); err != nil {
+	if err := os.MkdirAll(filepath.Dir(away), 0o777); errors.Is(err, syscall.ENOSPC) {
+		return true, os.RemoveAll(dir) // a full disk could never be freed otherwise, and no push succeeds on it
+	} else if err != nil {
 		return false, err
 	}
 	if err := c.atStep("take"); err != nil {

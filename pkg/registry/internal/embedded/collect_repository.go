@@ -44,10 +44,8 @@ func (c *collector) collectRepository(ctx context.Context, repo string,
 			return sum, fmt.Errorf("%w: %w", errKeep, err)
 		}
 	}
-	if c.previous != nil {
-		if err := v.keepPrevious(c.env.Believed().Add(-c.previous())); err != nil {
-			return sum, err
-		}
+	if err := v.eachPrevious(func(image entry) error { return v.keep(image.digest) }); err != nil {
+		return sum, err
 	}
 	weak, err := v.mark(needed, cutoff)
 	if err != nil {

@@ -47,6 +47,7 @@ type Config struct {
 	KeepPrevious   func() time.Duration
 	Private        string
 	WhyMissing     func(repo, tag string) string
+	Admit          func(ctx context.Context, bytes int64, own bool) error
 	// LeftOut returns the digests in an index that a repository need not have. It may be nil.
 	LeftOut func(index []byte) map[string]bool
 	TLS     *tls.Config
@@ -192,7 +193,7 @@ func (e *Registry) Run(ctx context.Context) error {
 		defer close(hooksDone)
 		hooks.run(hookCtx)
 	}()
-	handler := private(e.cfg.Private).guard(e.explain(e.heal(e.garbage.guard(hooks.watch(app)))))
+	handler := private(e.cfg.Private).guard(e.admit(e.explain(e.heal(e.garbage.guard(hooks.watch(app))))))
 	if e.gate != nil {
 		handler = e.gate.wrap(handler)
 	}

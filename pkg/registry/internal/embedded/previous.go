@@ -22,9 +22,13 @@ func (u *usage) noteShown(repo, tag, digest string) error {
 	return ignoreGone(os.Chtimes(link, time.Time{}, u.env.Now()))
 }
 
-// keepPrevious marks the manifests that tags have shown since a time, unless they were deleted. Earlier lists of
+// eachPrevious visits the manifests that stay because a tag has shown them, unless they were deleted. Earlier lists of
 // referrers are no images.
-func (v *repositoryView) keepPrevious(since time.Time) error {
+func (v *repositoryView) eachPrevious(visit func(entry) error) error {
+	if v.c.previous == nil {
+		return nil
+	}
+	since := v.c.env.Believed().Add(-v.c.previous())
 	for _, t := range v.tags {
 		if _, fallback := oci.IsFallbackTag(t.name); fallback {
 			continue
@@ -34,10 +38,11 @@ func (v *repositoryView) keepPrevious(since time.Time) error {
 			return err
 		}
 		for _, e := range shown {
-			if _, there := v.revisions[e.digest]; !there || !e.there || e.used.Before(since) {
+			ended := e.used.Before(since) || !e.used.After(v.c.previousUntil)
+			if _, there := v.revisions[e.digest]; !there || !e.there || ended {
 				continue
 			}
-			if err := v.keep(e.digest); err != nil {
+			if err := visit(e); err != nil {
 				return err
 			}
 		}

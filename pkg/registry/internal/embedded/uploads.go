@@ -28,14 +28,14 @@ func (e *Registry) expireUploads(ctx context.Context) {
 		if e.cfg.Env.ClockDoubt() != nil { // the times of files say nothing then
 			continue
 		}
-		if err := e.garbage.removeUploads(time.Now().Add(-abandonedAfter)); err != nil {
+		if err := e.garbage.removeUploads(time.Now().Add(-abandonedAfter), func(_, _ string) bool { return false }); err != nil {
 			e.log.Warn("some abandoned uploads were not removed", "error", err)
 		}
 	}
 }
 
-// removeUploads removes the uploads of all repositories whose last write was before the cutoff.
-func (c *collector) removeUploads(cutoff time.Time) error {
+// removeUploads removes the uploads of all repositories whose last write was before the cutoff, unless they are spared.
+func (c *collector) removeUploads(cutoff time.Time, spared func(repo, id string) bool) error {
 	repos, err := c.repositories()
 	errs := []error{err}
 	for _, repo := range repos {
@@ -45,7 +45,7 @@ func (c *collector) removeUploads(cutoff time.Time) error {
 		for _, upload := range uploads {
 			dir := filepath.Join(parent, upload.Name())
 			written, _, err := usedAt(dir, dataFile)
-			if err == nil && written.Before(cutoff) {
+			if err == nil && written.Before(cutoff) && !spared(repo, upload.Name()) {
 				err = os.RemoveAll(dir)
 			}
 			errs = append(errs, ignoreGone(err))

@@ -23,8 +23,9 @@ import (
 )
 
 const (
-	// maxRenewal is the maximum age of a time of use before the next use renews it.
-	maxRenewal = time.Minute
+	// maxRenewal is the maximum age of a time of use before the next use renews it. It must be well below the
+	// grace period of Reclaim.
+	maxRenewal = time.Second
 	// clockSlack is how much the times that the file system sets may be behind the clock.
 	clockSlack = 100 * time.Millisecond
 )
@@ -46,6 +47,7 @@ type usage struct {
 	renewal time.Duration
 	// leftOut returns the digests in an index that a repository need not have.
 	leftOut func(index []byte) map[string]bool
+	pushes  pushes
 
 	mu     sync.Mutex
 	writes map[uint64]time.Time // start times of the running write requests
@@ -124,15 +126,25 @@ func (u *usage) renewForRequest(r *http.Request) error {
 		return u.renewForUpload(r, repo(3), parts[n-1])
 	case n >= 3 && parts[n-2] == "blobs" && oci.ValidRepository(repo(2)) && oci.KnownDigest(parts[n-1]) &&
 		r.Method != http.MethodDelete:
+		if r.Method == http.MethodHead { // a push leaves out what the registry has
+			u.notePart(r, repo(2), parts[n-1])
+		}
 		return u.renewBlob(repo(2), parts[n-1])
 	}
 	return nil
 }
 
+// notePart notes content that a client's push may rely on.
+func (u *usage) notePart(r *http.Request, repo, digest string) {
+	if !isOwn(r.Context()) {
+		u.pushes.note(repo, digest, isPush(r))
+	}
+}
+
 func (u *usage) renewForManifest(r *http.Request, repo, reference string) error {
 	switch {
 	case r.Method == http.MethodPut:
-		return errors.Join(u.renewRepository(repo), u.renewOldTarget(repo, reference), u.renewNamed(r, repo))
+		return errors.Join(u.renewRepository(repo), u.renewOldTarget(repo, reference), u.renewNamed(r, repo, reference))
 	case r.Method == http.MethodDelete:
 		return u.renewOldTarget(repo, reference)
 	case oci.ValidDigest(reference):
@@ -158,7 +170,7 @@ func (u *usage) renewOldTarget(repo, tag string) error {
 }
 
 // renewNamed renews a manifest that is being put, and everything that it names.
-func (u *usage) renewNamed(r *http.Request, repo string) error {
+func (u *usage) renewNamed(r *http.Request, repo, reference string) error {
 	content, err := io.ReadAll(io.LimitReader(r.Body, oci.MaxManifestBytes+1))
 	if err != nil {
 		return fmt.Errorf("reading a manifest: %w", err)
@@ -178,6 +190,12 @@ func (u *usage) renewNamed(r *http.Request, repo string) error {
 	}
 	if err := errors.Join(errs...); err != nil {
 		return err
+	}
+	u.pushes.forget(repo, n.all...) // the manifest keeps them from now on
+	if oci.ValidTag(reference) {
+		u.pushes.forget(repo, oci.DigestOf(content))
+	} else {
+		u.notePart(r, repo, oci.DigestOf(content))
 	}
 	left := u.leftOut(content)
 	entries := slices.DeleteFunc(n.entries, func(d string) bool { return left[d] })
@@ -200,9 +218,11 @@ func (u *usage) renewForUpload(r *http.Request, repo, id string) error {
 	}
 	q := r.URL.Query()
 	if d := q.Get("digest"); oci.KnownDigest(d) {
+		u.notePart(r, repo, d)
 		errs = append(errs, u.renewBlob(repo, d))
 	}
 	if d, from := q.Get("mount"), q.Get("from"); oci.KnownDigest(d) && oci.ValidRepository(from) {
+		u.notePart(r, repo, d)
 		errs = append(errs, u.renewBlob(from, d), u.renewBlob(repo, d))
 	}
 	return errors.Join(errs...)
