@@ -75,7 +75,10 @@ func (d *smallDisk) empty(t testing.TB) {
 	}
 }
 
-const fullDisk = "no space left on device"
+const (
+	fullDisk = "no space left on device"
+	noRoom   = "the disk of the registry is full, and the image needs "
+)
 
 // tags pushes many tags of one image. Each adds a record to every raft log, but no blob.
 func tags(t testing.TB, at *site, repo string, n int) (digest, last string) {
@@ -136,16 +139,18 @@ func TestFullDisk_Long(t *testing.T) {
 			hq.quiet("app/first:1", push(t, hq, "app/first:1", image(t, 64<<10, 1)))
 
 			half := ""
-			if embedded { // enough for the spool's copy, but not for the registry's
+			if embedded { // the image would take the reserve
 				disk.fill(t, 3<<20)
 				half = push(t, hq, "app/half:1", image(t, 2<<20, 1))
-				fails(t, hq, "gd-a", "app/half:1", "500", "the disk of the embedded registry has ")
-				treeSays(t, hq, "gd-a", "degraded", "500", "the disk of the embedded registry has ", "next attempt")
+				fails(t, hq, "gd-a", "app/half:1", noRoom)
+				treeSays(t, hq, "gd-a", "degraded", noRoom, "next attempt")
 			}
 			disk.fill(t, 0)
 			web := push(t, hq, "app/web:1", image(t, 2<<20, 2))
-			fails(t, hq, "gd-a", "app/web:1", fullDisk)
-			if !embedded { // otherwise the tree still reports the first ref
+			if embedded { // the tree still reports the first ref
+				fails(t, hq, "gd-a", "app/web:1")
+			} else {
+				fails(t, hq, "gd-a", "app/web:1", fullDisk)
 				treeSays(t, hq, "gd-a", "degraded", fullDisk)
 			}
 			shows(t, sites["hn-a"], "app/web:1", web)

@@ -53,6 +53,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
@@ -136,6 +137,7 @@ type Agent struct {
 	Checks       *local.Checks
 	registry     *local.Registry // nil at a witness
 	embedded     *hostedRegistry
+	space        *space.Disk
 	supervised   bool                    // a Supervisor runs and closes the embedded registry
 	registryCert func() *tls.Certificate // nil: registry.tls is not configured
 	explainer    *causes.Explainer
@@ -251,8 +253,10 @@ func (a *Agent) load(incarnation string) error {
 	if err := os.MkdirAll(cfg.DataDir, 0o750); err != nil {
 		return fmt.Errorf("making dataDir: %w", err)
 	}
+	a.space = &space.Disk{Config: cfg, Env: a.env, Logger: a.Logger, Short: wait.NewNotifier()}
 	a.Store.Store, err = store.Open(store.Config{Dir: filepath.Join(cfg.DataDir, "store"), Incarnation: incarnation,
-		SpoolBytes: int64(cfg.Limits.Spool), Logger: a.Logger, NoSync: a.env.NoSync, Fault: a.env.DiskFault})
+		SpoolBytes: int64(cfg.Limits.Spool), Room: a.space.DataRoom, LeastSpoolBytes: a.space.LeastSpool(),
+		Logger: a.Logger, NoSync: a.env.NoSync, Fault: a.env.DiskFault})
 	return err
 }
 

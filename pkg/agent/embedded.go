@@ -26,6 +26,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -37,7 +38,7 @@ const rolesFile = "roles.json"
 var errNoAgent = errors.New("the agent of this registry is not running")
 
 // hostedRegistry connects the embedded registry with the agent that runs now. Without one it serves what it has, and
-// collects no garbage.
+// collects garbage only if the disk is too full for an agent to start.
 type hostedRegistry struct {
 	config   *config.Config
 	env      *env.Env
@@ -100,6 +101,12 @@ func (e *hostedRegistry) connect(c *registry.EmbeddedConfig) {
 		}
 		return math.MaxInt64
 	}
+	c.Admit = func(ctx context.Context, bytes int64, own bool) error {
+		if a := e.agent(); a != nil {
+			return a.space.Admit(ctx, bytes, own)
+		}
+		return e.disk().Check(bytes)
+	}
 	c.WhyMissing = func(name, tag string) string {
 		if a := e.agent(); a != nil {
 			return a.overview.WhyMissing(a.Names, name, tag)
@@ -121,6 +128,13 @@ func (e *hostedRegistry) connect(c *registry.EmbeddedConfig) {
 			}
 		}
 	}
+}
+
+// disk returns the site's disk for the time in which no agent runs.
+func (e *hostedRegistry) disk() *space.Disk {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return &space.Disk{Config: e.config, Env: e.env, Logger: e.logger, Registry: e.registry}
 }
 
 func (e *hostedRegistry) close() error {

@@ -13,7 +13,7 @@ type loop = func(ctx context.Context)
 // loops returns what runs from the start.
 func (a *Agent) loops() []loop {
 	loops := []loop{
-		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.rollouts.Run, a.applyInitialAccess, a.watchFaults,
+		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.rollouts.Run, a.applyInitialAccess, a.watchFaults, a.space.Run,
 		func(ctx context.Context) { a.Events.ReportContacts(ctx, a.Node, a.Config.Group) },
 	}
 	if a.env.Clock != nil {

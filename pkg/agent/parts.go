@@ -88,7 +88,8 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 	}
 	server := &source.Server{Sites: a.sites, Desired: a.desired}
 	a.deltas, err = deltas.New(deltas.Deps{
-		Config: a.Config, Env: a.env, Content: server, Metrics: a.Metrics, Logger: a.Logger,
+		Config: a.Config, Content: server, Metrics: a.Metrics, Logger: a.Logger,
+		DiskFull: func() bool { return a.space.DataRoom() < 0 },
 		Saved: func(n int64) {
 			a.Counts.Saved.WithLabelValues(telemetry.SavedDelta).Add(float64(n))
 			a.meter.AddSaved(n)
@@ -134,6 +135,7 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 		Source: source.Chain{a.content, a.sites}, Queue: a.queue, MergeInput: a.history.MergeInput,
 		Has: a.content.HasAll, AskProgress: a.overview.ProgressOf, Heavy: a.content.Heavy, Underway: underway, Deltas: a.deltas,
 		RecheckSharing: a.sharing.Recheck, Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
+		Disk: a.space, Window: a.sites.Window,
 		Dates: &holds.Dates{
 			Config: a.Config, Env: a.env, Registry: a.registry, Content: a.content, Desired: a.desired, Refs: a.refs,
 			Due: queue.NewQueue(), Logger: a.Logger,
@@ -181,16 +183,29 @@ func (a *Agent) buildKeeper() {
 		Store: a.Store, Checks: a.Checks, Env: a.env,
 		SweptBefore: a.history.SweptBefore, Stale: a.history.Stale, Report: a.report, Events: a.Events, Logger: a.Logger,
 	}
+	reconciler := &holds.Reconciler{
+		Config: a.Config, Env: a.env, Node: a.member, Registry: a.registry, Desired: a.desired, Refs: a.refs,
+		Queue: a.queue, Explainer: a.explainer, Events: a.Events, Logger: a.Logger,
+	}
+	a.space.Spool, a.space.Registry, a.space.Holds = a.Store.Spool(), a.Embedded, reconciler
+	a.space.Resumable, a.space.LogError = a.isResumable, a.Node.DiskTrouble
 	a.sweeper = sweep.New(sweep.Deps{
 		Config: a.Config, Env: a.env, Registry: a.registry, Checks: a.Checks, Content: a.content, Store: a.Store,
 		Names: a.Names, Desired: a.desired, Refs: a.refs, Baseline: a.history, Node: a.member, Judge: a.keeper,
 		Publisher: a.publisher, Queue: a.queue, CheckMarker: a.history.CheckMarker, Stale: a.history.Stale,
 		Report: a.report, Explainer: a.explainer, Counts: a.Counts, Events: a.Events, Logger: a.Logger,
-		Holds: &holds.Reconciler{
-			Config: a.Config, Env: a.env, Node: a.member, Registry: a.registry, Desired: a.desired, Refs: a.refs,
-			Queue: a.queue, Explainer: a.explainer, Events: a.Events, Logger: a.Logger,
-		},
+		Holds: reconciler,
 	})
+}
+
+// isResumable reports whether an upload in the embedded registry is that of a blob which this site still wants. In doubt it is.
+func (a *Agent) isResumable(repo, id string) bool {
+	digest, err := a.deliverer.BlobOfUpload(id)
+	if digest == "" {
+		return err != nil
+	}
+	wanted, err := a.collection.Keep(repo)
+	return err != nil || wanted[digest]
 }
 
 // registryIsBack resumes the work after an outage, in which the registry may have changed in any way.

@@ -42,7 +42,7 @@ func (a *Agent) buildAdmin() (err error) {
 	a.doctor = &diagnose.Doctor{
 		Config: a.Config, File: a.opts.Configuration, Env: a.env, Identity: a.Identity, Login: a.Login, Node: a.member,
 		Peers: a.Peers, Issuer: authority, Router: a.router, Overview: a.overview, Desired: a.desired, Refs: a.refs,
-		Explainer: a.explainer, Faults: a.faults, Fetcher: a.sites.Fetcher, Spool: a.Store.Spool(),
+		Explainer: a.explainer, Faults: a.faults, Fetcher: a.sites.Fetcher, Spool: a.Store.Spool(), Disk: a.space,
 		Registry: a.registry, Checks: a.Checks, Sharing: a.sharing, Webhooks: a.webhooks, Publisher: a.publisher,
 		Missing: a.missing, Existing: &a.history.Existing, ImageSaving: a.deltas.ImageSaving,
 	}
@@ -57,7 +57,9 @@ func (a *Agent) buildAdmin() (err error) {
 		CatalogName: a.Names.CatalogName, Explainer: a.explainer, Events: a.Events, Logger: a.Logger,
 	}
 	a.buildAdminServers(authority)
-	a.seed = &seed.Service{Overview: a.overview, Content: &source.Server{Sites: a.sites, Desired: a.desired}, Events: a.Events}
+	a.seed = &seed.Service{
+		Overview: a.overview, Content: &source.Server{Sites: a.sites, Desired: a.desired}, Space: a.space, Events: a.Events,
+	}
 	a.issuer = &issuer.Service{Issuer: authority, Groups: a.admin}
 	page := webpage.Config{Fabric: admin.Page{Server: a.admin}, Logger: a.Logger, Registerer: a.Metrics}
 	if a.Login != nil {

@@ -178,6 +178,7 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			<-ctx.Done()
 			return nil
 		}
+		s.embedded.disk().Rescue(ctx)
 		if !wait.Sleep(ctx, max(pause, min(5*took, time.Minute))) {
 			return nil
 		}

@@ -31,6 +31,7 @@ const zh = {
   "registry-damaged": ["镜像仓库返回的内容与其摘要不符", "运行 fanoutctl verify SITE --deep --repair"],
   "registry-storage": ["镜像仓库重定向到的存储不提供内容", "检查该存储、镜像仓库访问它的密钥，以及两者的时钟"],
   "old-format": ["镜像是 Docker 的 schema 1 旧格式，无法复制", "用能转换格式的客户端拉取并重新推送，例如 skopeo copy --format v2s2"],
+  "image-does-not-fit": ["镜像仓库的磁盘放不下该镜像", "调低 subscribe.keep、取消发布其他镜像，或扩容该磁盘"],
   "registry-disk": ["镜像仓库的磁盘已满", "在该磁盘上释放空间"],
   "registry-certificate-expired": ["镜像仓库的证书已过期", "为镜像仓库的证书续期"],
   "registry-certificate-name": ["镜像仓库的证书属于另一个名称", "把 registry.url 改为证书中的名称，并重启 Agent"],

@@ -40,6 +40,7 @@ export const summaries = [
   ["the registry does not mount blobs from other repositories", "镜像仓库不支持从其他仓库挂载 blob"],
   ["staged content can't be kept private in %s", "预热的内容无法在 {0} 中保持私有"],
   ["the registry returns content that does not match its digest", "镜像仓库返回的内容与其摘要不符"],
+  ["the disk of the registry is full, and the image needs %s more", "镜像仓库的磁盘已满，该镜像还需要 {0}"],
   ["the disk of the registry is full", "镜像仓库的磁盘已满"],
   ["the certificate of %s has expired", "{0} 的证书已过期"],
   ["the certificate of %s is not valid for the name %s", "{0} 的证书不适用于名称 {1}"],

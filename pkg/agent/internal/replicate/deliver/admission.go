@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"strings"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
@@ -13,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
@@ -57,13 +59,46 @@ func (d *delivery) checkWritable(ctx context.Context) error {
 	return nil
 }
 
+// spoolBusy is the wait of an image that fits on the disk once the copies of other blobs have left the spool.
+var spoolBusy = &refs.Wait{For: queue.Timeout, After: queue.FetchBackoffMax, Reason: noPermit.Reason}
+
+// claimSpace reserves the disk space for the blobs that a plan fetches. Of the refs that don't fit, only the smallest
+// keeps trying.
+func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan) (release func(), err error) {
+	dr, missing, bytes := d.site, map[string]int64{}, int64(0)
+	for _, s := range slices.Concat(plan.Stages...) {
+		if s.Kind == reconcile.FetchBlob {
+			missing[s.Digest] = max(d.blobSizes[s.Digest]-d.uploaded(s.Digest), 0)
+			bytes += missing[s.Digest]
+		}
+	}
+	release, err = dr.Disk.Claim(ctx, dr.Store.Name(d.repo), missing)
+	noRoom, full := errors.AsType[*causes.NoRoomError](err)
+	switch {
+	case err == nil:
+		dr.Refs.Fits(d.ref)
+		return release, nil
+	case full && noRoom.InTransit:
+		return nil, spoolBusy
+	case !full || d.worker != d.ref:
+		return nil, err
+	}
+	if s, found := dr.Refs.ShortageFor("", d.ref, bytes); found {
+		s.Err = err // each ref says what it lacks itself
+		return nil, s
+	}
+	dr.Refs.NoteShortage("", refs.Shortage{Ref: d.ref, Bytes: bytes, Err: err})
+	return nil, err
+}
+
 // checkSpace returns a refs.Shortage if the registry has refused an image that needs no more than some bytes. Somebody may
 // have made space since. So a ref that is new, or that people wait for, makes that image try again. One that is both
 // tries itself.
 func (d *delivery) checkSpace(bytes int64) error {
 	dr := d.site
 	s, found := dr.Refs.ShortageFor(d.project(), d.ref, bytes)
-	if !found || s.Ref == d.worker {
+	outdated := errors.As(s.Err, new(*causes.NoRoomError)) // this delivery has its claim
+	if !found || outdated || s.Ref == d.worker {
 		return nil
 	}
 	priority, _ := dr.Refs.Priority(d.ref)

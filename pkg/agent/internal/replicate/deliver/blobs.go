@@ -91,7 +91,14 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 		}
 		describeBlob(span, req, mounted, opened, sent)
 	}()
-	if len(s.From) == 0 {
+	switch {
+	case len(s.From) > 0:
+	case d.continuesUpload(s.Digest):
+		if err := d.acquire(req.Size); err != nil {
+			return err
+		}
+		err = &source.TooLargeError{Err: store.ErrSpoolFull, Window: d.site.Window(req)}
+	default:
 		_, err = up.open(ctx) // so that bytes arrive while the upload is being opened
 	}
 	if err == nil {
@@ -105,6 +112,7 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 	if err != nil {
 		return err
 	}
+	d.site.Disk.Progress(s.Digest, 0)
 	if !mounted {
 		defer d.unheld.Add(req.Size)
 	} else if !d.again {
@@ -168,7 +176,10 @@ func (u *upload) Wait(ctx context.Context, off int64) (int64, error) {
 }
 
 // ReadAt implements registry.BlobSource. Wait has opened the blob.
-func (u *upload) ReadAt(p []byte, off int64) (int, error) { return u.blob.ReadAt(p, off) }
+func (u *upload) ReadAt(p []byte, off int64) (int, error) {
+	u.arrived.d.site.Disk.Progress(u.req.Digest, u.req.Size-off)
+	return u.blob.ReadAt(p, off)
+}
 
 // arrived counts the bytes of one blob that have arrived, and lowers the delivery's remaining bytes by them.
 type arrived struct {

@@ -19,10 +19,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/reconcile"
+	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
@@ -47,8 +49,11 @@ type Deliverer struct {
 	RecheckSharing func(context.Context)
 	Deltas         Deltas       // may be nil
 	Heavy          source.Heavy // bounds the large manifests in memory
-	Underway       *Underway
-	Dates          *holds.Dates
+	// Window returns a blob from other sites that passes through a window of the spool. It may be nil.
+	Window   func(transfer.Request) source.Window
+	Disk     *space.Disk // may be nil
+	Underway *Underway
+	Dates    *holds.Dates
 
 	Counts *telemetry.Counts
 	Events *telemetry.Events

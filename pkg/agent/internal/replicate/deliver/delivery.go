@@ -155,6 +155,11 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	d.bytesLeft.Store(plan.BytesToFetch)
 	d.updateSaving(plan)
 	if d.reportLeft(); plan.BytesToFetch > 0 {
+		release, err := d.claimSpace(ctx, plan)
+		if err != nil {
+			return err
+		}
+		defer release()
 		if err := cmp.Or(d.checkWritable(ctx), d.checkSpace(plan.BytesToFetch)); err != nil {
 			return err
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"strings"
 	"sync"
 	"time"
 
@@ -46,9 +47,43 @@ type passingSource struct {
 	stuck   bool // the registry has accepted nothing since
 }
 
+func (d *delivery) uploadKey(digest string) string { return UploadKeys + d.repo + "@" + digest }
+
+// uploaded returns how many bytes of a blob the registry has got in the session of an earlier attempt.
+func (d *delivery) uploaded(digest string) int64 {
+	var s UploadSession
+	if d.site.Store.ReadValue(d.uploadKey(digest), &s) != nil || d.site.Env.Since(s.At) > uploadKept {
+		return 0
+	}
+	return s.Offset
+}
+
+// continuesUpload reports whether a blob goes through a window again, although the spool may have room for it by now.
+// Otherwise its first part would cross the link twice, and take twice its space.
+func (d *delivery) continuesUpload(digest string) bool {
+	if d.site.Window == nil || d.uploaded(digest) == 0 {
+		return false
+	}
+	_, err := d.site.Store.Spool().Stat(digest)
+	return errors.Is(err, store.ErrNotFound)
+}
+
+// BlobOfUpload returns the digest for which a session in the registry is stored, or "".
+func (dr *Deliverer) BlobOfUpload(id string) (string, error) {
+	all, err := dr.Store.Values(UploadKeys)
+	for name, value := range all {
+		var s UploadSession
+		if json.Unmarshal(value, &s) == nil && strings.Contains(s.Location, id) {
+			_, digest, _ := strings.Cut(name, "@")
+			return digest, nil
+		}
+	}
+	return "", err
+}
+
 // passBlob puts a blob into the registry that does not fit into the spool.
 func (d *delivery) passBlob(ctx context.Context, up *upload, window source.Window) error {
-	p := &passingSource{upload: up, d: d, window: window, key: UploadKeys + d.repo + "@" + up.req.Digest}
+	p := &passingSource{upload: up, d: d, window: window, key: d.uploadKey(up.req.Digest)}
 	if err := p.recall(); err != nil {
 		return err
 	}

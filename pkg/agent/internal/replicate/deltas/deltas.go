@@ -15,7 +15,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
-	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -24,8 +23,6 @@ import (
 const (
 	// maxWorkers bounds the threads for one delta, and with them its memory.
 	maxWorkers = 4
-	// spareDisk is the space that temporary files must leave free on the disk of the agent's databases.
-	spareDisk = 1 << 30
 	// maxCached bounds each of the maps of a Site.
 	maxCached = 4096
 )
@@ -33,8 +30,9 @@ const (
 // Deps are the parts that a Site needs.
 type Deps struct {
 	Config  *config.Config
-	Env     *env.Env
 	Content *source.Server
+	// DiskFull reports whether temporary files must stop growing. It may be nil.
+	DiskFull func() bool
 	// Saved is called with the bytes that a delta has saved on this site's link.
 	Saved   func(int64)
 	Metrics prometheus.Registerer
@@ -87,10 +85,7 @@ func New(d Deps) (*Site, error) {
 			resultMade, resultFailed, resultUnwanted),
 	}
 	s.scratch.Dir, s.scratch.Limit = d.Config.DataDir, int64(cmp.Or(d.Config.Limits.DeltaScratch, config.DefaultDeltaScratch))
-	s.scratch.Full = func() bool {
-		free, total, ok := d.Env.DiskSpace(d.Config.DataDir)
-		return ok && free < min(spareDisk, total/10)
-	}
+	s.scratch.Full = d.DiskFull
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	return s, errors.Join(d.Metrics.Register(s.rebuilds), d.Metrics.Register(s.made))
 }

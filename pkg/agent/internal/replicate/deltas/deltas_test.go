@@ -57,7 +57,7 @@ func atSite(t *testing.T, test func(*testing.T, *site)) {
 		neighbors := &source.Neighbors{Config: state.Config, Node: node}
 		sites := &source.Sites{Neighbors: neighbors, Local: content, Refs: state.Refs, Fetcher: new(transfer.Fetcher)}
 		deltas, err := New(Deps{
-			Config: state.Config, Env: host.Env(), Content: &source.Server{Sites: sites, Desired: state.Desired},
+			Config: state.Config, Content: &source.Server{Sites: sites, Desired: state.Desired},
 			Metrics: prometheus.NewRegistry(), Logger: state.Logger,
 		})
 		s := &site{Site: deltas, t: t, node: node, remote: remote}

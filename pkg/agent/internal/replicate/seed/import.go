@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 
@@ -93,6 +94,11 @@ func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error
 	if err != nil {
 		return im.refused(ctx, ref, nil, err)
 	}
+	release, err := im.claimSpace(ctx, ref, repo, slices.Collect(maps.Values(blobs)))
+	if err != nil {
+		return im.refused(ctx, ref, nil, err)
+	}
+	defer release()
 	present := map[string]int64{}
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(parallelBlobs)
@@ -120,6 +126,23 @@ func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error
 	return err
 }
 
+// claimSpace reserves space for those of some blobs that the registry lacks and the disk has.
+func (im *session) claimSpace(ctx context.Context, ref catalog.Ref, repo string, blobs []*catalogv1.Descriptor) (func(), error) {
+	if im.Registry.Embedded == nil {
+		return func() {}, nil
+	}
+	store, missing := im.Content.Local.Store, map[string]int64{}
+	for _, b := range blobs {
+		if repos, _ := store.BlobRepositories(b.GetDigest()); len(repos) > 0 {
+			continue
+		}
+		if _, err := (&blob{ctx: ctx, disk: im.disk, ref: ref.String(), desc: b}).ask(0, 0); err == nil {
+			missing[b.GetDigest()] = b.GetSize()
+		}
+	}
+	return im.Space.Claim(ctx, store.Name(repo), missing)
+}
+
 // putEarlier puts the blobs of an earlier image of a tag, if the disk has that one in place of the current one. They are
 // the bases for deltas.
 func (im *session) putEarlier(ctx context.Context, n need) error {
@@ -140,6 +163,11 @@ func (im *session) putEarlier(ctx context.Context, n need) error {
 			return err
 		}
 		earlier, _ := im.partsOf(ctx, n.record, root, n.lacking)
+		release, err := im.claimSpace(ctx, ref, ref.Repository, earlier.blobs)
+		if err != nil {
+			return im.refused(ctx, ref, nil, err)
+		}
+		defer release()
 		present := map[string]int64{}
 		for _, b := range earlier.blobs {
 			if has, err := im.putBlob(ctx, ref, ref.Repository, b); err != nil {
@@ -221,6 +249,9 @@ func (im *session) upload(ctx context.Context, repo string, b *blob) (read bool,
 	}
 	from, _ := im.Content.Local.Store.BlobRepositories(digest)
 	mounted, err := im.Registry.PushBlob(ctx, repo, digest, b, from...)
+	if err == nil {
+		im.Space.Progress(digest, 0)
+	}
 	return !mounted && err == nil, err
 }
 

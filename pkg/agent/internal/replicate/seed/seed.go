@@ -26,6 +26,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -44,6 +45,7 @@ type Service struct {
 	*overview.Overview
 
 	Content *source.Server
+	Space   *space.Disk // may be nil
 	Events  *telemetry.Events
 }
 

@@ -72,7 +72,12 @@ func (x *Sites) offerWindow(req transfer.Request, err error) error {
 	if !transfer.SpoolTooSmall(err) {
 		return err
 	}
-	return &TooLargeError{Err: err, Window: &window{sites: x, req: req, sent: map[string]int64{}}}
+	return &TooLargeError{Err: err, Window: x.Window(req)}
+}
+
+// Window returns a blob that passes through a window of the spool.
+func (x *Sites) Window(req transfer.Request) Window {
+	return &window{sites: x, req: req, sent: map[string]int64{}}
 }
 
 // IsLeaf reports whether no other site fetches content from this one.

@@ -92,10 +92,12 @@ func (t *Table) Fail(ref catalog.Ref, f Failure) {
 		t.edit(ref, func(e *entry) { e.skipped = true })
 		return
 	}
+	noRoom := errors.As(f.Err, new(*causes.NoRoomError))
 	t.apply(ref, waits[cmp.Or(f.For, queue.Recovery)], func(p *treev1.PendingRef) {
 		describe(p)
-		p.Refused = errors.As(f.Err, new(*registry.Error))
+		p.Refused = noRoom || errors.As(f.Err, new(*registry.Error))
 	})
+	t.edit(ref, func(e *entry) { e.noRoom = noRoom })
 }
 
 // Advise replaces the advice of a ref that is pending for a cause.

@@ -60,6 +60,13 @@ func (t *Table) ShortageFor(project string, ref catalog.Ref, bytes int64) (_ Sho
 	return Shortage{}, false
 }
 
+// Fits notes that the disk has room for a ref. If it had none before, the ref stops saying so, since its bytes may take hours.
+func (t *Table) Fits(ref catalog.Ref) {
+	if t.get(ref).noRoom {
+		t.apply(ref, amend, func(p *treev1.PendingRef) { p.Refused, p.Reason, p.Trouble, p.Attempts = false, "", nil, 0 })
+	}
+}
+
 // endShortage ends the waits behind a ref that is no longer refused.
 func (t *Table) endShortage(ref catalog.Ref) {
 	before := len(t.shortages)

@@ -91,6 +91,7 @@ type entry struct {
 	push     *unpublished       // a change in this registry that the catalog lacks
 	position *position          // in the order, or nil
 	skipped  bool               // it has left the order, although it is pending
+	noRoom   bool               // its last failure was a causes.NoRoomError
 	running  *running           // the delivery in progress
 	putting  bool               // it puts the tag just now
 
@@ -173,6 +174,7 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	}
 	was := *e
 	change(e)
+	e.noRoom = e.noRoom && e.pending.GetRefused()
 	t.updateOrder(ref, e)
 	if *e == was {
 		return

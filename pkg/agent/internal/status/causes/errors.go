@@ -176,6 +176,16 @@ func (e *DiskFullError) Error() string {
 }
 func (e *DiskFullError) Unwrap() error { return e.Err }
 
+// NoRoomError means that content was not put into the embedded registry, because it would take the agent's reserve.
+type NoRoomError struct {
+	Lacks     int64 // bytes
+	InTransit bool  // it fits once other blobs have left the spool
+}
+
+func (e *NoRoomError) Error() string {
+	return fmt.Sprintf("the disk of the registry is full, and the image needs %s more", phrase.Bytes(e.Lacks))
+}
+
 // noAccountError means that a registry refuses a request, and that no account is configured for it.
 type noAccountError struct{ Err error }
 

@@ -143,6 +143,9 @@ func (x *Explainer) fixOf(c Cause, err error) string {
 	if fix := renameFixes[c.Name]; fix != "" && !x.Config.Headquarters() {
 		return fix
 	}
+	if c.Name == "image-does-not-fit" && !x.Config.Headquarters() {
+		return "lower subscribe.keep of {group}, unpublish other images, or enlarge the disk of {storage}"
+	}
 	if c.Name == CauseNoAccount && x.Config.Registry.Type == registry.TypeHarbor {
 		return "as an administrator of Harbor, run at {site}: {setup}"
 	}
@@ -262,6 +265,9 @@ func (x *Explainer) addDetails(values map[string]string, c Cause, err error) {
 	}
 	if errors.As(err, &full) {
 		values["{storage}"] = fmt.Sprintf("%s, which has %s left", x.Config.Registry.Data, phrase.Bytes(full.Left))
+	}
+	if noRoom, ok := errors.AsType[*NoRoomError](err); ok {
+		values["{lacks}"] = phrase.Bytes(noRoom.Lacks)
 	}
 	if older := transfer.OlderVersionOf(err); older != nil {
 		values["{older}"], values["{kind}"] = older.Site, older.What

@@ -83,6 +83,7 @@ func problems(t *testing.T) map[string]error {
 		"old-format":             schema1,
 		"registry-error":         broken,
 		"registry-disk":          &causes.DiskFullError{Err: broken, Left: 4096},
+		"image-does-not-fit":     &causes.NoRoomError{Lacks: 3 << 30},
 		"registry-deletes-not":   &registry.Error{Op: string(registry.OpDeleteTag), Repository: "team/app", Reference: "1", Status: 405, Code: "UNSUPPORTED", Message: "The operation is unsupported."},
 		"registry-takes-no-push": &registry.Error{Op: string(registry.OpPushBlob), Repository: "team/app", Status: 405, Code: "UNSUPPORTED", Message: "The operation is unsupported."},
 		"registry-lists-not":     &registry.Error{Op: string(registry.OpListRepositories), Status: 403, Code: "DENIED", Message: "requested access to the resource is denied"},

@@ -31,6 +31,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
@@ -65,6 +66,7 @@ type Doctor struct {
 	Desired  *desired.View
 	Refs     *refs.Table
 	Spool    *store.Spool
+	Disk     *space.Disk
 	Faults   *faults.Known
 	Fetcher  *transfer.Fetcher
 	// ImageSaving returns how many of the missing bytes of an image deltas are expected to save.

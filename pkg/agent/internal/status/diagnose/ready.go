@@ -35,7 +35,7 @@ func (d *Doctor) Readiness(ctx context.Context, needs []*adminv1.Need) *adminv1.
 	r.MixedSeconds = d.Registry.TagTime.Get().Seconds() * float64((len(needs)+wait.ParallelSteps-1)/wait.ParallelSteps)
 	checks := []Check{d.RegistryAnswers(ctx), d.spoolSpace(needs)}
 	if d.Config.Registry.Type == "embedded" {
-		checks = append(checks, d.registrySpace(needs))
+		checks = append(checks, d.registrySpace(ctx, needs))
 	}
 	if d.Config.Registry.Type == registry.TypeHarbor && checks[0].State == CheckOK {
 		checks = append(checks, d.quotas(ctx, needs)...)
@@ -56,8 +56,8 @@ func (d *Doctor) RegistryAnswers(ctx context.Context) Check {
 	return d.registryFailed("registry", err, fixLogin)
 }
 
-// spoolSpace checks whether the largest blob fits on the disk of the spool. A blob that is larger than the spool passes
-// through it in parts.
+// spoolSpace checks whether the largest blob can pass through the spool. If it does not fit as a whole, it passes in
+// parts.
 func (d *Doctor) spoolSpace(needs []*adminv1.Need) Check {
 	const name = "spool"
 	largest := int64(0)
@@ -66,17 +66,15 @@ func (d *Doctor) spoolSpace(needs []*adminv1.Need) Check {
 			largest = max(largest, n.GetLargest())
 		}
 	}
-	used, limit := d.Spool.Usage()
-	if largest > limit {
-		largest = d.Spool.WindowRoom(largest)
-	}
+	used, _ := d.Spool.Usage()
+	largest = min(largest, d.Spool.WindowRoom(largest))
 	left, known := local.FreeSpace(d.Env, d.Config.DataDir)
 	if !known {
 		return Unknown(name, "the free space of "+d.Config.DataDir+" can't be determined")
 	}
 	text := fmt.Sprintf("%s has %s left, and the spool holds %s", d.Config.DataDir, phrase.Bytes(left),
 		phrase.Bytes(used))
-	if left+used < largest+local.MinFreeSpace { // content in the spool is removed when space is needed
+	if left+used < largest+d.Disk.LeastSpool() { // content in the spool is removed when space is needed
 		return Fail(name, text+"; a blob of "+phrase.Bytes(largest)+" must pass through it",
 			"free space on the disk of "+d.Config.DataDir)
 	}
@@ -84,7 +82,7 @@ func (d *Doctor) spoolSpace(needs []*adminv1.Need) Check {
 }
 
 // registrySpace checks whether the content fits on the disk of the embedded registry.
-func (d *Doctor) registrySpace(needs []*adminv1.Need) Check {
+func (d *Doctor) registrySpace(ctx context.Context, needs []*adminv1.Need) Check {
 	const name = "registry's disk"
 	want := int64(0)
 	for _, n := range needs {
@@ -96,9 +94,9 @@ func (d *Doctor) registrySpace(needs []*adminv1.Need) Check {
 		return Unknown(name, "the free space of "+dir+" can't be determined")
 	}
 	text := fmt.Sprintf("%s has %s left", dir, phrase.Bytes(left))
-	if want > 0 && left < want+local.MinFreeSpace {
+	if lack := d.Disk.WouldLack(ctx, want); lack > 0 {
 		return Fail(name, fmt.Sprintf("%s; %s would be added", text, phrase.Bytes(want)),
-			"free space on the disk of "+dir+": at least "+phrase.Bytes(want+local.MinFreeSpace)+" are needed")
+			"free space on the disk of "+dir+": at least "+phrase.Bytes(left+lack)+" are needed")
 	}
 	return ok(name, text)
 }

@@ -1,0 +1,5 @@
+//go:build !unix
+
+package space
+
+func sameDevice(_, _ string) bool { return true }

@@ -1,0 +1,28 @@
+package space
+
+import (
+	"testing"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+func TestChoose(t *testing.T) {
+	older, newer := time.Unix(1, 0), time.Unix(2, 0)
+	r := registry.Reclaimable{Garbage: 10, Tagged: 10, Previous: map[time.Time]int64{older: 10, newer: 10}}
+	for _, c := range []struct {
+		lack, missing int64
+		want          sacrifice
+	}{
+		{lack: 10},
+		{lack: 13, want: sacrifice{spool: 3}},
+		{lack: 21, want: sacrifice{spool: 10, undo: true}},
+		{lack: 40, want: sacrifice{spool: 10, undo: true, previousUntil: older}},
+		{lack: 50, want: sacrifice{spool: 10, undo: true, previousUntil: newer}},
+		{lack: 57, missing: 7},
+	} {
+		if got, missing := choose(c.lack, 10, r); got != c.want || missing != c.missing {
+			t.Errorf("for %d bytes: %+v and %d missing, want %+v and %d", c.lack, got, missing, c.want, c.missing)
+		}
+	}
+}

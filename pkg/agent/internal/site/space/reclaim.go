@@ -1,0 +1,202 @@
+package space
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+const (
+	// shortGrace replaces registry.gc.grace while space is short. It covers the pause between two requests of a pull.
+	shortGrace = 10 * time.Second
+	// checkEvery is how often Run looks at the raft log, and tidyEvery how often it looks at the disk without a reason.
+	checkEvery, tidyEvery = 10 * time.Second, 5 * time.Minute
+	// collectShare is the inverse of the share of time that collections may take.
+	collectShare = 10
+)
+
+// makeRoom frees space until try succeeds. try returns how many bytes it lacks.
+func (d *Disk) makeRoom(ctx context.Context, try func() (lack int64)) error {
+	if try() <= 0 {
+		return nil
+	}
+	hopeful, err := d.reclaimFor(ctx, try, false)
+	if err == nil || !hopeful {
+		return err
+	}
+	if err := wait.For(ctx, shortGrace+time.Second); err != nil {
+		return err
+	}
+	_, err = d.reclaimFor(ctx, try, true)
+	return err
+}
+
+// reclaimFor is one round of makeRoom. hopeful means that enough will be free after the grace period. waited means that this
+// has passed, so that the remaining garbage is still in use.
+func (d *Disk) reclaimFor(ctx context.Context, try func() int64, waited bool) (hopeful bool, err error) {
+	if err := d.reclaiming.Lock(ctx); err != nil {
+		return false, err
+	}
+	defer d.reclaiming.Unlock()
+	fresh := d.collectIfDue(ctx)
+	lack := try()
+	if lack <= 0 {
+		return false, nil
+	}
+	idle, busy := d.spooled()
+	r := d.reclaimable
+	if waited && fresh {
+		r.Garbage = 0
+	}
+	s, missing := choose(lack, idle, r)
+	if missing > busy {
+		return false, &causes.NoRoomError{Lacks: missing - busy}
+	} else if missing > 0 {
+		return false, &causes.NoRoomError{Lacks: missing, InTransit: true}
+	}
+	d.Spool.Shrink(s.spool)
+	if s.undo || !s.previousUntil.IsZero() {
+		d.Logger.Info("untagged images are removed early to make room")
+		d.collect(ctx, s)
+	}
+	if lack := try(); lack > 0 {
+		return true, &causes.NoRoomError{Lacks: lack}
+	}
+	return false, nil
+}
+
+// spooled returns the bytes that the spool takes of the registry's disk.
+func (d *Disk) spooled() (idle, busy int64) {
+	if !d.isShared() {
+		return 0, 0
+	}
+	used, _ := d.Spool.Usage()
+	idle = d.Spool.Footprint().Idle
+	return idle, max(used-idle, 0)
+}
+
+// collectIfDue collects garbage and reports true, unless that was done just now. The caller holds reclaiming.
+func (d *Disk) collectIfDue(ctx context.Context) bool {
+	due := !time.Now().Before(d.nextCollect)
+	if due {
+		d.collect(ctx, sacrifice{})
+	}
+	return due
+}
+
+// collect removes the garbage and a sacrifice from the registry, and measures what else could go. The caller holds
+// reclaiming.
+func (d *Disk) collect(ctx context.Context, s sacrifice) {
+	began, o := time.Now(), d.options()
+	o.PreviousUntil = s.previousUntil
+	holdsErr := d.Holds.ReleaseExpendable(ctx, s.undo)
+	reclaimErr := d.Registry.Reclaim(ctx, o)
+	var surveyErr error
+	d.reclaimable, surveyErr = d.survey(ctx)
+	if err := errors.Join(holdsErr, reclaimErr, surveyErr); err != nil {
+		d.Logger.Debug("not all space was reclaimed", "error", err)
+	}
+	d.nextCollect = time.Now().Add(max(time.Second, collectShare*time.Since(began)))
+}
+
+func (d *Disk) options() registry.ReclaimOptions {
+	o := registry.ReclaimOptions{Grace: shortGrace, Uploading: d.isUploading}
+	if d.Config.Registry.Shared != "" { // the pushes and deliveries of the other registries are not known here
+		o.Grace = config.MinSharedGrace
+	}
+	return o
+}
+
+func (d *Disk) survey(ctx context.Context) (registry.Reclaimable, error) {
+	holds, err := d.Holds.Expendable()
+	if err != nil {
+		return registry.Reclaimable{}, err
+	}
+	return d.Registry.Reclaimable(ctx, d.options(), func(repo, tag string) bool {
+		return holds[catalog.Ref{Repository: repo, Tag: tag}]
+	})
+}
+
+// WouldLack returns how many of some bytes would not fit into the registry, even after space was reclaimed. It ignores
+// claims, since they may be for the same bytes.
+func (d *Disk) WouldLack(ctx context.Context, bytes int64) int64 {
+	room, _ := d.measure(d.Config.Registry.Data)
+	if bytes == 0 || bytes <= room {
+		return 0
+	}
+	r, _ := d.survey(ctx) // what can't be measured does not count
+	idle, busy := d.spooled()
+	_, missing := choose(bytes-room, idle+busy, r)
+	return missing
+}
+
+// Run frees space before an image needs it, and when the agent itself does, until ctx ends.
+func (d *Disk) Run(ctx context.Context) {
+	tidied := time.Now()
+	for {
+		short, alive := d.Short.Wait(ctx, 0, checkEvery)
+		if !alive {
+			return
+		}
+		if d.LogError() != nil {
+			d.Rescue(ctx)
+		}
+		if short || time.Since(tidied) >= tidyEvery {
+			d.tidy(ctx, short)
+			tidied = time.Now()
+		}
+	}
+}
+
+// tidy collects garbage if little space is left, and takes the spool out of the reserve.
+func (d *Disk) tidy(ctx context.Context, short bool) {
+	defer d.Spool.Shrink(0)
+	if d.Registry == nil || d.reclaiming.Lock(ctx) != nil {
+		return
+	}
+	defer d.reclaiming.Unlock()
+	if room, reserve := d.measure(d.Config.Registry.Data); short || room < reserve {
+		d.collectIfDue(ctx)
+	}
+}
+
+// Rescue frees a full disk for an agent that can't write its databases. It needs no catalog, since the agent can't read
+// that without a write. It stops as soon as the agent has room to take orders, and leaves every tagged image.
+func (d *Disk) Rescue(ctx context.Context) {
+	lack := func() int64 {
+		room, reserve := d.measure(d.Config.DataDir)
+		return reserve/16 - (room + reserve)
+	}
+	enough := func() bool { return lack() <= 0 }
+	if d.Spool == nil {
+		store.ShrinkClosed(filepath.Join(d.Config.DataDir, "store"), enough)
+	} else {
+		d.Spool.Shrink(lack())
+	}
+	if enough() || d.Registry == nil || !d.isShared() {
+		return
+	}
+	o := d.options()
+	o.Uploading = nil
+	_ = d.Registry.Reclaim(ctx, o)           // without a catalog it removes only uploads
+	if enough() || d.Config.Headquarters() { // untagged content may be the only copy there
+		return
+	}
+	o.OnlyTags = true
+	r, err := d.Registry.Reclaimable(ctx, o, func(_, _ string) bool { return false })
+	if s, missing := choose(lack(), 0, r); err == nil && missing == 0 {
+		o.PreviousUntil = s.previousUntil
+		err = d.Registry.Reclaim(ctx, o)
+	}
+	if err != nil {
+		d.Logger.Debug("not all space was reclaimed", "error", err)
+	}
+}

@@ -1,0 +1,137 @@
+// Package space keeps images from filling the disk on which the agent takes its orders.
+//
+// Each disk has a reserve. The rest is for the embedded registry and the spool. A delivery claims the bytes that it will
+// add to the registry before it fetches the first one, so deliveries that run at once can't overbook the disk. The
+// spool gets what nobody has claimed. It may always use a quarter of the reserve, so that a claimed image can pass
+// through it in windows. If a claim does not fit, reclaim.go frees space.
+//
+// Nothing here is durable. A claim ends with its attempt, and each decision measures the disk again.
+package space
+
+import (
+	"context"
+	"log/slog"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+const (
+	// maxReserve bounds the reserve, which is a tenth of a smaller disk.
+	maxReserve = 1 << 30
+	// unlimited is the room on a disk that can't be measured. Sums with it do not overflow.
+	unlimited = math.MaxInt64 / 4
+	// ownBlob is the size up to which the agent can always upload, since it needs its marker and its probes.
+	ownBlob = 4 << 10
+)
+
+// Holds are the holds in the registry that may give way to an image.
+type Holds interface {
+	// Expendable returns their tags, under the registry's names.
+	Expendable() (map[catalog.Ref]bool, error)
+	// ReleaseExpendable releases those that nothing needs any more, and with undo also the others.
+	ReleaseExpendable(ctx context.Context, undo bool) error
+}
+
+// Disk accounts for the space of one site. It is safe for concurrent use once its fields are set.
+type Disk struct {
+	Config   *config.Config
+	Env      *env.Env
+	Logger   *slog.Logger
+	Spool    *store.Spool       // nil without an agent: then only Rescue and Check work
+	Registry *registry.Embedded // nil unless the registry is embedded
+	Holds    Holds
+	// Resumable reports whether a delivery will continue an upload.
+	Resumable func(repo, id string) bool
+	// LogError returns why the raft log can't be written, or nil.
+	LogError func() error
+	// Short wakes Run when a claim has left little space.
+	Short wait.Notifier
+
+	mu      sync.Mutex
+	blobs   map[string]*claimedBlob // by digest
+	repos   map[string]int          // the number of claims in each repository
+	claimed atomic.Int64            // the unwritten bytes of blobs. The spool reads it under its own lock.
+
+	reclaiming  wait.Lock // guards the rest
+	reclaimable registry.Reclaimable
+	nextCollect time.Time
+}
+
+// measure returns the free bytes beyond the reserve on the disk of a directory, which may be negative, and the reserve.
+func (d *Disk) measure(dir string) (room, reserve int64) {
+	free, total, ok := d.Env.DiskSpace(dir)
+	if !ok || total == 0 {
+		return unlimited, maxReserve
+	}
+	reserve = min(total/10, maxReserve)
+	return min(free-reserve, unlimited), reserve
+}
+
+// isShared reports whether the embedded registry is on the disk of dataDir.
+func (d *Disk) isShared() bool {
+	return d.Config.Registry.Type == "embedded" && sameDevice(d.Config.DataDir, d.Config.Registry.Data)
+}
+
+// DataRoom returns how many more bytes the spool and temporary files may write to dataDir.
+func (d *Disk) DataRoom() int64 {
+	claimed := d.claimed.Load()
+	room, _ := d.measure(d.Config.DataDir)
+	if claimed > 0 && d.isShared() {
+		room -= claimed
+	}
+	return room
+}
+
+// LeastSpool returns how many bytes the spool may hold however full the disk is.
+func (d *Disk) LeastSpool() int64 {
+	_, reserve := d.measure(d.Config.DataDir)
+	return reserve / 4
+}
+
+// lack returns how many bytes are missing to add some to the registry, beside all that is claimed. It is not positive if they
+// fit. If little would be left, it also wakes Run.
+func (d *Disk) lack(bytes int64) int64 {
+	claimed := d.claimed.Load()
+	room, reserve := d.measure(d.Config.Registry.Data)
+	left := room - claimed - bytes
+	if d.Spool == nil {
+		return -left
+	}
+	if used, _ := d.Spool.Usage(); left < used && d.isShared() {
+		left -= d.Spool.Footprint().Unwritten
+	}
+	if left >= 0 && left < max(reserve, claimed+bytes) { // the spool would like as much again
+		d.Short.Set()
+	}
+	return -left
+}
+
+// Check returns an error if some bytes do not fit into the registry as it is.
+func (d *Disk) Check(bytes int64) error {
+	if lack := d.lack(min(bytes, unlimited)); lack > 0 {
+		return &causes.NoRoomError{Lacks: lack}
+	}
+	return nil
+}
+
+// Admit is the Admit of registry.EmbeddedConfig. A client gets what nobody has claimed. The agent's own uploads have
+// their claims, so they are only stopped if other programs have taken that space since.
+func (d *Disk) Admit(ctx context.Context, bytes int64, own bool) error {
+	if !own {
+		return d.makeRoom(ctx, func() int64 { return d.lack(min(bytes, unlimited)) })
+	}
+	if room, reserve := d.measure(d.Config.Registry.Data); bytes > ownBlob && bytes > room+reserve/2 {
+		return &causes.NoRoomError{Lacks: bytes - room}
+	}
+	return nil
+}

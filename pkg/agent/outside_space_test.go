@@ -1,0 +1,288 @@
+package agent
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
+
+	"github.com/fanout-io/fanout/internal/testing/world"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+)
+
+// Three releases fit on the small disk beside its reserve, and four don't.
+const smallDiskSize, releaseSize = 20 * mib, 5 * mib
+
+// startSmallCity starts headquarters, and a site "c" with a small disk that must keep its reserve.
+func startSmallCity(t *testing.T, extra string, more ...spec) (hq, city *site, d *smallDisk) {
+	d = &smallDisk{size: smallDiskSize}
+	sites := start(t, append(more, spec{name: "hq-a", group: "hq"}, spec{name: "c", group: "hq/c", extra: extra, edit: d.mount})...)
+	t.Cleanup(func() { d.keptReserve(t) })
+	return sites["hq-a"], sites["c"], d
+}
+
+// deliverReleases pushes a new release to each ref, and waits until all sites have it.
+func (s *site) deliverReleases(refs ...string) (images []registrytest.Image) {
+	s.t.Helper()
+	for _, ref := range refs {
+		img := image(releaseSize, 1)
+		s.quiet(ref, s.push(ref, img))
+		images = append(images, img)
+		time.Sleep(time.Minute)
+	}
+	return images
+}
+
+// doesNotFit waits until the site says that "c" lacks space for a ref. lacks is the beginning of the figure.
+func (s *site) doesNotFit(ref, lacks string) {
+	s.t.Helper()
+	s.where(ref, "c", inState("failed", "is full, and the image needs "+lacks))
+}
+
+// No remedy needs a person at the site, or the day between two collections.
+func TestSpace_HeadquartersFreesACity(t *testing.T) {
+	for name, remedy := range map[string]func(hq *site){
+		"keep":      func(hq *site) { hq.applyGroups(true, "{groups: [hq/c], subscribe: {keep: 2}}") },
+		"purge":     func(hq *site) { hq.purge("shop/web:1") },
+		"unpublish": func(hq *site) { hq.unpublish("shop/web:1") },
+	} {
+		subtestInWorld(t, name, func(t *testing.T) {
+			hq, city, _ := startSmallCity(t, "")
+			old := hq.deliverReleases("shop/web:1", "shop/web:2", "shop/web:3")
+			carried := meter(t, hq.linkTo(city))
+			next := hq.push("shop/web:4", image(releaseSize, 1))
+			hq.doesNotFit("shop/web:4", "2.")
+			hq.whySays("shop/web:4", "c", "MiB more", "lower subscribe.keep of hq/c")
+			city.shows("shop/pay:fix", hq.push("shop/pay:fix", image(2<<10, 1)))
+			carried(2<<10, 0)
+
+			remedy(hq)
+			city.shows("shop/web:4", next)
+			city.shows("shop/web:3", old[2].Manifest.Digest)
+			hq.treeSays("c", "synced")
+		})
+	}
+}
+
+func TestSpace_UndoFetchesWhatGaveWay(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city, d := startSmallCity(t, "")
+		old := hq.deliverReleases("shop/web:1", "shop/web:2", "shop/web:3")
+		hq.unpublish("shop/web:1")
+		hq.deliverReleases("shop/web:4")
+		d.resize(2 * smallDiskSize)
+		_, err := hq.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: "shop/web:1"})
+		must(t, err)
+		city.shows("shop/web:1", old[0].Manifest.Digest)
+	})
+}
+
+// Previous images give way oldest first, and not to an image that would not fit anyway.
+func TestSpace_PreviousImages(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		const ref = "shop/web:latest"
+		hq, city, _ := startSmallCity(t, "")
+		images := hq.deliverReleases(ref, ref, ref, ref)
+		carried := meter(t, hq.linkTo(city))
+		hq.push("shop/web:oops", image(2*mib, 12))
+		hq.doesNotFit("shop/web:oops", "11")
+		carried(0, 0)
+		time.Sleep(time.Minute)
+		for _, img := range images[1:] {
+			city.intact("shop/web", img.Manifest.Digest)
+		}
+		hq.purge("shop/web:oops")
+		hq.deliverReleases("shop/web:2")
+		hq.treeSays("c", "synced")
+	})
+}
+
+func TestSpace_OldImageStays(t *testing.T) {
+	for name, next := range map[string]string{"a tag moves": "shop/web:1"} {
+		subtestInWorld(t, name, func(t *testing.T) {
+			hq, city, d := startSmallCity(t, "subscribe: {keep: 1}\n")
+			old := hq.push("shop/web:1", image(10*mib, 1)) // there is no room for a second copy in the spool
+			city.shows("shop/web:1", old)
+			digest := hq.push(next, image(10*mib, 1))
+			time.Sleep(10 * time.Minute)
+			hq.doesNotFit(next, "2.")
+			city.shows("shop/web:1", old)
+			d.keptReserve(t)
+			d.resize(2 * smallDiskSize)
+			city.shows(next, digest)
+		})
+	}
+}
+
+// Each of the images would fit alone. Their second tags need no space.
+func TestSpace_DeliveriesAtOnce(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city, d := startSmallCity(t, "")
+		hq.linkTo(city).Shape(10*world.Mbit, time.Millisecond)
+		carried, digests := meter(t, hq.linkTo(city)), map[string]string{}
+		for i := range 6 {
+			img := image(releaseSize/2, 2)
+			for _, tag := range []string{"1", "latest"} {
+				ref := fmt.Sprintf("shop/app%d:%s", i, tag)
+				digests[ref] = hq.push(ref, img)
+			}
+		}
+		time.Sleep(2 * time.Minute)
+		waiting := 0
+		for ref := range digests {
+			if city.gone(ref) == nil {
+				hq.doesNotFit(ref, "2.")
+				waiting++
+			}
+		}
+		if waiting != 6 {
+			t.Errorf("%d tags wait, want those of three images", waiting)
+		}
+		carried(3*releaseSize, 0)
+		d.keptReserve(t)
+		d.resize(2 * smallDiskSize)
+		for ref, digest := range digests {
+			city.shows(ref, digest)
+		}
+	})
+}
+
+// What the registry has of an unfinished upload is not needed a second time, and goes when nobody wants it.
+func TestSpace_UnfinishedUpload(t *testing.T) {
+	for _, then := range []string{"continued", "purged"} {
+		subtestInWorld(t, then, func(t *testing.T) {
+			hq, city, _ := startSmallCity(t, "")
+			link := hq.linkTo(city)
+			link.Shape(world.Mbit, time.Millisecond)
+			carried := meter(t, link)
+			digest := hq.push("shop/model:1", image(16*mib, 1))
+			until(t, "half has arrived", func() bool { return link.Forward.Bytes() > 8*mib })
+			city.kill()
+			time.Sleep(time.Minute)
+			if then == "purged" {
+				hq.purge("shop/model:1")
+				link.Shape(100*world.Mbit, time.Millisecond)
+				city.start()
+				city.shows("shop/model:2", hq.push("shop/model:2", image(16*mib, 1)))
+				return
+			}
+			city.start()
+			city.shows("shop/model:1", digest)
+			carried(16*mib, mib)
+		})
+	}
+}
+
+// The spool of a province gives way to its registry. Its cities also get what it has no room for.
+func TestSpace_ProvinceRelays(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, _, _ := startSmallCity(t, "", spec{name: "below", group: "hq/c/below"})
+		hq.deliverReleases("shop/web:1", "shop/web:2", "shop/web:3")
+		for ref, img := range map[string]registrytest.Image{"shop/model:1": image(21*mib, 1), "shop/model:2": image(mib, 8)} {
+			hq.push(ref, img)
+			hq.doesNotFit(ref, "")
+			hq.where(ref, "below", inState("delivered"))
+		}
+	})
+}
+
+func TestSpace_Seed(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city, _ := startSmallCity(t, "")
+		hq.stopLink("hq/c")
+		small := hq.push("shop/web:1", image(releaseSize, 1))
+		hq.push("shop/model:1", image(2*mib, 10))
+		time.Sleep(10 * time.Second)
+		seed, _ := hq.exportSeed("hq/c")
+		if got := city.importSeed(seed); len(got[seedv1.ImportSeedResponse_KIND_REFUSED]) != 1 {
+			t.Errorf("the import reports %v", got)
+		}
+		city.shows("shop/web:1", small)
+	})
+}
+
+func TestSpace_PushesOfClients(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		d := &smallDisk{size: smallDiskSize}
+		hq := start(t, spec{name: "hq-a", group: "hq", edit: d.mount})["hq-a"]
+		hq.deliverReleases("shop/web:1", "shop/web:2")
+		pushBlob := func(b []byte) error {
+			_, err := hq.registry.PushBlob(t.Context(), "shop/web", registry.DigestOf(b), registrytest.Whole(b))
+			return err
+		}
+		unfinished, tooMuch := image(releaseSize, 1), registrytest.Bytes(1, releaseSize)
+		for _, b := range unfinished.Blobs {
+			must(t, pushBlob(b))
+		}
+		time.Sleep(10 * time.Minute)
+		if err := pushBlob(tooMuch); !errors.Is(err, registry.ErrDiskFull) {
+			t.Fatalf("a push that does not fit: %v", err)
+		}
+
+		// Docker does not announce the length of a layer.
+		opened, err := hq.http.Post("http://"+hq.addr(5000)+"/v2/shop/web/blobs/uploads/", "", nil)
+		must(t, err)
+		opened.Body.Close()
+		req, err := http.NewRequest(http.MethodPatch, opened.Header.Get("Location"), io.MultiReader(bytes.NewReader(tooMuch)))
+		must(t, err)
+		resp, err := hq.http.Do(req)
+		must(t, err)
+		body, err := io.ReadAll(resp.Body)
+		must(t, errors.Join(err, resp.Body.Close(), says(resp.Status+string(body), "507", "the disk of the registry is full")))
+
+		hq.purge("shop/web:1")
+		time.Sleep(time.Minute)
+		hq.shows("shop/web:4", hq.push("shop/web:4", image(7*mib, 1))) // it also needs the space of the refused upload
+		must(t, hq.registry.PutManifest(t.Context(), "shop/web", "3", unfinished.Manifest))
+		hq.shows("shop/web:3", unfinished.Manifest.Digest)
+		d.keptReserve(t)
+	})
+}
+
+// An agent without a reserve, or another program, has left no byte free.
+func TestSpace_FullSiteFreesItself(t *testing.T) {
+	leftovers := map[string]func(hq, city *site){
+		"spool": func(hq, city *site) {
+			hq.linkTo(city).Shape(world.Mbit, time.Millisecond)
+			hq.push("shop/web:4", image(releaseSize, 1))
+			time.Sleep(20 * time.Second)
+			hq.unpublish("shop/web:4")
+		},
+		"upload": func(_, city *site) {
+			dir := city.stored("repositories/shop/web/_uploads/" + strings.Repeat("0", 36))
+			must(city.t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(dir+"/data", make([]byte, mib), 0o600)))
+		},
+		"garbage":        func(hq, _ *site) { hq.deliverReleases("shop/web:4"); hq.purge("shop/web:4") },
+		"previous image": func(hq, _ *site) { hq.deliverReleases("shop/web:1") },
+	}
+	for name, leave := range leftovers {
+		for _, restarts := range []bool{true, false} {
+			subtestInWorld(t, fmt.Sprint(name, ", restart ", restarts), func(t *testing.T) {
+				d := &smallDisk{size: 10 * smallDiskSize}
+				sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "c", group: "hq/c", edit: d.mount, supervised: true})
+				hq, city := sites["hq-a"], sites["c"]
+				newest := hq.deliverReleases("shop/web:1", "shop/web:2", "shop/web:3")[2].Manifest.Digest
+				leave(hq, city)
+				time.Sleep(time.Minute)
+				used, _ := d.measure()
+				d.resize(used - 64<<10)
+				if restarts {
+					city.stop()
+					city.start()
+				}
+				hq.purge("shop/web:2")
+				city.shows("shop/web:5", hq.push("shop/web:5", image(mib, 1)))
+				city.shows("shop/web:3", newest)
+			})
+		}
+	}
+}
