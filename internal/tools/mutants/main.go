@@ -144,6 +144,27 @@ var mutants = []mutant{
 		broken:    "p.Done = ended && p.GetRevision() > 0",
 		sim:       "TestPublishWaitsForTheSecondCopy", simSays: "durable: publish has succeeded, but only 1",
 	},
+	{
+		guarantee: "an image stays until newer ones have arrived: count those that are on their way",
+		file:      "internal/rules/keep/keep.go",
+		old:       "if newer[t.Image] || !arrived(t) {",
+		broken:    "if newer[t.Image] {",
+		sim:       "TestKeepWaitsForNewerImages", simSays: "newer images can be pulled there",
+	},
+	{
+		guarantee: "what is live stays: forget the channels",
+		file:      "internal/rules/keep/keep.go",
+		old:       "return append(channels, versions...)",
+		broken:    "return versions",
+		sim:       "TestKeepSparesLiveTags", simSays: "does no harm: ",
+	},
+	{
+		guarantee: "a pinned image keeps its tags: forget the pins",
+		file:      "internal/rules/keep/keep.go",
+		old:       "r.pinned[t.Image] = true",
+		broken:    "r.pinned[t.Image] = false",
+		sim:       "TestKeepSparesPinnedTags", simSays: "whose image it keeps for app/shop:fanout-pin.",
+	},
 }
 
 func main() {
