@@ -258,7 +258,7 @@ func startWithKeep(s *sim, spec groupSpec, repo string) (*group, pipeline) {
 	return city, pipeline{s, rand.New(rand.NewPCG(1, 1)), repo}
 }
 
-// TestKeepWaitsForNewerImages: a city learns of three builds while its link is shut, and its members crash.
+// TestKeepWaitsForNewerImages: a city learns of a dozen builds while its link is shut, and its members crash.
 func TestKeepWaitsForNewerImages(t *testing.T) {
 	scenario(t, func(s *sim) {
 		city, p := startWithKeep(s, groupSpec{registries: 2, witness: true, keep: 2}, "app/shop")
@@ -266,7 +266,7 @@ func TestKeepWaitsForNewerImages(t *testing.T) {
 		s.converge()
 		lift := s.limitLink(city, 0)
 		s.sleep(5 * time.Second)
-		p.deliverBuilds(3)
+		p.deliverBuilds(12) // more than its partial catalog needs
 		for _, member := range city.sites {
 			member.crash(false)
 			member.boot()
