@@ -146,7 +146,7 @@ func (d *delivery) chooseLocation(ctx context.Context) (err error) {
 	reg, repo, digest := d.site.Registry, d.ref.Repository, d.wanted.GetTarget().GetDigest()
 	d.repo, d.other = repo, ""
 	if d.holdOnly {
-		if d.repo, err = reg.LocationAhead(ctx, repo, digest); err != nil {
+		if d.repo, err = d.holdLocation(ctx); err != nil {
 			return err
 		}
 	}

@@ -128,7 +128,7 @@ func (d *delivery) request(root, digest string) transfer.Request {
 
 // runPlan compares the repository with the record, and puts what is missing, stage by stage.
 func (d *delivery) runPlan(ctx context.Context) error {
-	if err := d.site.Registry.EnsureRepository(ctx, d.ref.Repository); err != nil {
+	if err := d.ensureProject(ctx); err != nil {
 		return err
 	}
 	if err := d.findBlobs(ctx, d.repo); err != nil {

@@ -1,0 +1,49 @@
+package deliver
+
+import (
+	"context"
+	"errors"
+
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// A team's project is created with its first image, even a staged one, so that a promotion can check its quota. But a hold
+// does not bring back a project that somebody has deleted since.
+
+// ensureProject creates the project that the delivery needs, if it is missing.
+func (d *delivery) ensureProject(ctx context.Context) error {
+	if d.repo != d.ref.Repository && d.hadRepository() {
+		return d.site.Registry.EnsureRepository(ctx, d.repo)
+	}
+	return d.site.Registry.EnsureRepository(ctx, d.ref.Repository)
+}
+
+// hadRepository reports whether this site's registry is known to have had the repository of the ref.
+func (d *delivery) hadRepository() bool {
+	snap, site := d.site.Desired.Catalog(), d.site.Config.Site
+	record, _ := snap.Get(d.ref)
+	if record.GetOrigin() == site || snap.Lapsed(d.ref, site) {
+		return true
+	}
+	shows, _ := d.site.Refs.Shows(d.ref.Repository) // a store that fails ends the attempt elsewhere
+	return shows
+}
+
+// holdLocation returns the repository for the hold of the image. At headquarters that is the private one if the team's
+// project was deleted, whatever holds.staged says.
+func (d *delivery) holdLocation(ctx context.Context) (string, error) {
+	dr, repo, digest := d.site, d.ref.Repository, d.wanted.GetTarget().GetDigest()
+	location, err := dr.Registry.LocationAhead(ctx, repo, digest)
+	if err != nil || location != repo {
+		return location, err
+	}
+	mayBeRetired := dr.Config.Headquarters() && dr.Config.Registry.Type == registry.TypeHarbor && d.hadRepository()
+	if !mayBeRetired || !dr.Desired.MayHoldPrivately() {
+		return repo, nil
+	}
+	_, err = dr.Registry.Resolve(ctx, repo, digest)
+	if errors.Is(err, registry.ErrNoProject) && dr.Registry.TryPrivateHolds(ctx) == nil {
+		return registry.HeldRepository, nil
+	}
+	return repo, nil
+}
