@@ -57,6 +57,7 @@ type flight struct {
 	counts  map[Request]int
 	asked   Rank // the best with which another site has waited for it lately
 	askedAt time.Time
+	awaited []Rank // of the requests with which other sites wait now
 
 	mu      sync.Mutex
 	in      content       // nil after the end

@@ -17,6 +17,9 @@ type Rank struct {
 	Left int64
 }
 
+// LastInClass is the Left of content that goes after all other content of its priority. No image is that large.
+const LastInClass = 1 << 56
+
 const urgent = transferv1.Priority_PRIORITY_URGENT
 
 // compare returns a negative number if r goes first. Images of about the same size are equal, so that all sites
@@ -63,18 +66,35 @@ func requestOf(req *transferv1.FetchRequest) Request {
 // askedKey has the Rank in the context of another site's request, for the flight or the relay that serves it.
 type askedKey struct{}
 
-// askedFor notes the rank with which another site waits for the flight, if ctx is that of its request. The best rank
-// counts for as long as such a site holds the flight.
+// betweenRanges is how long a site still counts as waiting for a flight after its request has ended. On a slow link,
+// the last bytes take seconds to reach it, and only then does it ask for more.
+const betweenRanges = 8 * time.Second
+
+// askedFor notes the rank with which another site waits for the flight, if ctx is that of its request. The best priority
+// counts for as long as such a site holds the flight. Its place within that priority counts only while the site waits, so
+// a flight that lingers for a site that has lost interest delays nothing in its class.
 func (fl *flight) askedFor(ctx context.Context) {
 	if r, ok := ctx.Value(askedKey{}).(Rank); ok {
 		fl.f.mu.Lock()
-		if fl.asked == (Rank{}) || r.compare(fl.asked) <= 0 || time.Since(fl.askedAt) > linger {
-			fl.asked, fl.askedAt = r, time.Now()
+		if r.Priority >= fl.asked.Priority || time.Since(fl.askedAt) > linger {
+			fl.asked, fl.askedAt = Rank{Priority: r.Priority, Left: LastInClass}, time.Now()
 		}
+		fl.awaited = append(fl.awaited, r)
 		fl.f.mu.Unlock()
+		context.AfterFunc(ctx, func() { time.AfterFunc(betweenRanges, func() { fl.endWait(r) }) })
 	}
 	if fl.updateRank() {
 		fl.f.reorder()
+	}
+}
+
+// endWait notes that a site no longer waits for the flight with a rank.
+func (fl *flight) endWait(r Rank) {
+	fl.f.mu.Lock()
+	fl.awaited = without(fl.awaited, r)
+	fl.f.mu.Unlock()
+	if fl.ctx.Err() == nil {
+		fl.updateRank()
 	}
 }
 
@@ -87,6 +107,11 @@ func (fl *flight) updateRank() (risen bool) {
 	defer fl.ranking.Unlock()
 	fl.f.mu.Lock()
 	best, reqs := fl.asked, slices.Clone(fl.reqs)
+	for _, r := range fl.awaited {
+		if r.compare(best) < 0 {
+			best = r
+		}
+	}
 	fl.f.mu.Unlock()
 	for _, req := range reqs {
 		r := rankOf(fl.f.cfg.Rank, req)

@@ -314,7 +314,12 @@ func (t *turn) loosen() {
 // recallIfOutdated recalls a request that nobody wants, or whose priority has risen, if its source keeps it waiting.
 // Otherwise the content that is under way would be lost. A source says soon when it waits again.
 func (t *turn) recallIfOutdated() {
-	if t.s.loose[t] && !t.flows && (t.unused || t.rank().Priority > t.ranked.Priority) {
+	if !t.s.loose[t] || t.flows {
+		return
+	}
+	now := t.rank()
+	noLongerLast := t.ranked.Left >= LastInClass && now.compare(t.ranked) < 0
+	if t.unused || now.Priority > t.ranked.Priority || noLongerLast {
 		t.recall()
 	}
 }
