@@ -61,7 +61,7 @@ func (srv *Server) Authorize(
 	if !srv.InScope(snap, c.GetGroup(), ref.Repository) {
 		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, ref, c.GetGroup())
 	}
-	root := rootOf(rec, p.GetRoot())
+	root := srv.recent.rootOf(rec, p.GetRoot())
 	if root == nil {
 		return fmt.Errorf("%w: %s was never under %s", transfer.ErrDenied, p.GetRoot(), ref)
 	}

@@ -17,10 +17,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// Server decides which sites may read content here, and finds that content for them. It has no state.
+// Server decides which sites may read content here, and finds that content for them.
 type Server struct {
 	*Sites
 	Desired *desired.View
+
+	recent recentRoots
 }
 
 // Transfer returns the gRPC server. It completes cfg with the spool and with this server's methods.
