@@ -149,12 +149,12 @@ func TestNewRecordEndsADelivery(t *testing.T) {
 
 		large("app/web:latest")
 		fix = image(1<<10, 1)
-		hq.push("app/web:latest", fix)
-		time.Sleep(10 * time.Second)
-		if gd.faulty.Tag("app/web", "latest") == fix.Manifest.Digest {
-			t.Error("a push has ended the delivery of an earlier push, so steady pushes would starve the site")
-		}
-		soon("an urgent push", "app/web:latest", fix.Manifest.Digest, func() {
+		soon("a smaller push", "app/web:latest", fix.Manifest.Digest, func() { hq.push("app/web:latest", fix) })
+
+		// An urgent push does not wait although it is no smaller. The two together would take more than a minute.
+		hq.push("app/web:latest", image(640<<10, 1))
+		time.Sleep(5 * time.Second)
+		gd.takes("app/web:latest", hq.push("app/web:latest", image(640<<10, 1)), func() {
 			_, err := hq.publishes(&adminv1.PublishRequest{Ref: "app/web:latest", Urgent: true})
 			must(t, err)
 		})

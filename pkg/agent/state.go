@@ -60,7 +60,7 @@ func (a *Agent) openState() (err error) {
 	a.Store.Name = rules.Name
 	a.refs, err = refs.Open(refs.Deps{
 		Site: cfg.Site, Store: a.Store.Store, Desired: a.desired, Names: rules, Queue: a.queue, Report: a.report,
-		Env: a.env,
+		Env: a.env, Group: cfg.Group, Embedded: cfg.Registry.Type == "embedded", Headquarters: cfg.Headquarters(),
 	})
 	a.Names = &naming.Names{Rules: rules, InUse: a.refs.InUse}
 	return err

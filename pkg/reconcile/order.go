@@ -32,7 +32,8 @@ func (o Order) Waits() (waits bool, atMost time.Duration) {
 	return true, 0
 }
 
-// Successor describes a record that arrives while an earlier one of the same ref is being delivered.
+// Successor describes what replaces an image while that is being delivered: a new record of its ref, or the newer images
+// that subscribe.keep prefers.
 type Successor struct {
 	// SameImage means that both make the tag show the same image.
 	SameImage bool
@@ -42,13 +43,15 @@ type Successor struct {
 	Outranks bool
 	// NoNewImage means a deletion, a rollback, a wave, or an image that the site has.
 	NoNewImage bool
+	// Sooner means that it lacks fewer bytes than the delivery still has to fetch.
+	Sooner bool
 }
 
-// Interrupts reports whether the delivery must end. It continues for the next push of the same priority. Under steady
-// pushes a slow site would otherwise never show anything.
+// Interrupts reports whether the delivery must end. It continues while it is the quickest way to a newer image than the site
+// has. Under steady pushes a slow site would otherwise never show anything.
 func (s Successor) Interrupts() bool {
 	if s.SameImage {
 		return s.Ahead && !s.StillNeeded
 	}
-	return s.Ahead || s.Outranks || s.NoNewImage
+	return s.Ahead || s.Outranks || s.NoNewImage || s.Sooner
 }

@@ -31,6 +31,7 @@ func TestSuccessor(t *testing.T) {
 		{}: false, {Outranks: true}: true, {NoNewImage: true}: true, {Ahead: true, StillNeeded: true}: true,
 		{SameImage: true, Outranks: true}: false, {SameImage: true, Ahead: true}: true,
 		{SameImage: true, Ahead: true, StillNeeded: true}: false,
+		{Sooner: true}: true, {SameImage: true, Sooner: true}: false,
 	} {
 		if s.Interrupts() != want {
 			t.Errorf("%+v interrupts: %v", s, !want)

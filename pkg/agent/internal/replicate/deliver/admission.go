@@ -16,7 +16,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/registry"
-	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 // A delivery fetches content only if the registry may accept it, and if it has a permit.
@@ -25,8 +24,8 @@ var noPermit = &refs.Wait{For: queue.Permit, Reason: "other images are fetched f
 
 // acquire returns a *refs.Wait unless the delivery may wait for the link, to fetch at least some bytes.
 func (d *delivery) acquire(bytes int64) error {
-	priority, left := d.site.Refs.Priority(d.ref)
-	rank := transfer.Rank{Priority: priority, Left: max(left, bytes)}
+	rank := d.site.Refs.Rank(d.ref)
+	rank.Left = max(rank.Left, bytes)
 	if d.worker == (catalog.Ref{}) || !d.site.Queue.Acquire(queue.KeyOf(d.worker), rank) {
 		return noPermit
 	}

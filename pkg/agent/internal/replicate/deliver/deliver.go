@@ -73,6 +73,7 @@ func (dr *Deliverer) Deliver(ctx context.Context, wanted *catalogv1.Record, obse
 	}
 	return dr.Refs.WhileKept(ctx, wanted, false, func(ctx context.Context) error {
 		dr.Refs.Begin(m.ref, wanted.GetRevision(), observed)
+		defer dr.keepReviewing(ctx, wanted)()
 		return dr.moveAlone(ctx, m, "")
 	})
 }
@@ -86,6 +87,10 @@ func (dr *Deliverer) Remove(ctx context.Context, wanted *catalogv1.Record, obser
 // which can be fetched again.
 func (dr *Deliverer) Trim(ctx context.Context, wanted *catalogv1.Record) error {
 	ref := catalog.RefOf(wanted)
+	if dr.signsUnderway(ref) {
+		dr.Queue.Later(queue.KeyOf(ref), signatureAgain)
+		return nil
+	}
 	if err := dr.deleteTag(ctx, ref); err != nil {
 		return err
 	}

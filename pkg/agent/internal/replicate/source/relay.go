@@ -32,8 +32,11 @@ func (srv *Server) PassOn(ctx context.Context, req *transferv1.FetchRequest) (*t
 
 // isReceiving reports whether this site is delivering a ref, and the registry has not refused it too often.
 func (srv *Server) isReceiving(ref catalog.Ref) bool {
-	if srv.Local.Registry == nil || !srv.Desired.Keeps(ref) {
+	if srv.Local.Registry == nil {
 		return false
+	}
+	if !srv.Desired.Keeps(ref) {
+		return srv.Refs.IsRunning(ref)
 	}
 	s := srv.Local.Checks.State()
 	if s.Err != nil && srv.Env.Since(s.Since) > maxOutage {

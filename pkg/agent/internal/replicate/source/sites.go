@@ -39,9 +39,8 @@ func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherCon
 }
 
 // rank returns the rank of the ref for which content is requested.
-func (x *Sites) rank(req transfer.Request) (r transfer.Rank) {
-	r.Priority, r.Left = x.Refs.Priority(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
-	return r
+func (x *Sites) rank(req transfer.Request) transfer.Rank {
+	return x.Refs.Rank(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
 }
 
 // Manifest implements Source.

@@ -96,6 +96,9 @@ func (c *Collector) mayHave(snap *catalog.Snapshot, revision uint64, listed func
 	if !catalog.Optional(rec) && (revision > c.Refs.Reached() || c.Refs.Pending(catalog.RefOf(rec)) != nil) {
 		return true // it may be on its way
 	}
+	if c.Refs.IsRunning(catalog.RefOf(rec)) {
+		return true // it gets its tag, although it is no longer kept
+	}
 	st, err := c.Refs.Stored(catalog.RefOf(rec))
 	if err != nil || st.Known || !catalog.Expired(rec) {
 		return err != nil || st.Shows()

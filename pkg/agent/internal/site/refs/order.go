@@ -60,13 +60,20 @@ func (t *Table) updateOrder(ref catalog.Ref, e *entry) {
 	if p == nil {
 		e.skipped = false
 	}
+	if e.earlier != p.GetRevision() {
+		e.earlier = 0
+	}
+	overtakable := e.skipped || e.earlier != 0 || p.GetAhead() || isLeft(p.GetState())
 	switch {
-	case p == nil || e.skipped || p.GetAhead() || isLeft(p.GetState()) || !catalog.IsRelease(ref.Tag):
+	case p == nil || overtakable || !catalog.IsRelease(ref.Tag):
 		e.position = nil
 	case was == nil || was.Revision < p.GetRevision():
 		e.position = nil
 		if _, wanted := t.deps.Desired.Record(ref); wanted != nil && !wanted.GetDeleted() {
 			e.position = &position{ref.Repository, catalog.AgeOf(wanted)}
+			if len(wanted.GetHistory()) > 0 {
+				t.moved = append(t.moved, e.position)
+			}
 		}
 	}
 	if e.position == was {

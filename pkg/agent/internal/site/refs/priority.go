@@ -6,6 +6,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
@@ -23,6 +24,20 @@ func (t *Table) Priority(ref catalog.Ref) (_ transferv1.Priority, left int64) {
 		class = transferv1.Priority_PRIORITY_PUSH
 	}
 	return class, p.GetBytesLeft()
+}
+
+// Rank returns the place of a ref's content on the link.
+func (t *Table) Rank(ref catalog.Ref) transfer.Rank {
+	priority, left := t.Priority(ref)
+	e := t.get(ref)
+	switch {
+	case e.running != nil && e.running.replaced.Load():
+		// It counts half, so that it goes before newer builds of its size. Otherwise their small layers could fill the link.
+		return transfer.Rank{Priority: max(priority, e.running.priority), Left: (e.running.left.Load() + 1) / 2}
+	case e.earlier != 0 && priority < transferv1.Priority_PRIORITY_ROLLOUT:
+		return transfer.Rank{Priority: priority, Left: transfer.LastInClass}
+	}
+	return transfer.Rank{Priority: priority, Left: left}
 }
 
 // Preference returns the priority that a record has at every site.

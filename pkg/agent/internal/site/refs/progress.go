@@ -60,6 +60,9 @@ func (t *Table) BeginAhead(ref catalog.Ref, revision uint64, shows, reason strin
 
 // SetBytesLeft sets how many bytes a delivery still has to fetch.
 func (t *Table) SetBytesLeft(ref catalog.Ref, n int64) {
+	if r := t.get(ref).running; r != nil {
+		r.left.Store(n)
+	}
 	t.apply(ref, amend, func(p *treev1.PendingRef) { p.BytesLeft = n })
 }
 
@@ -185,6 +188,7 @@ func (t *Table) Retain(snap *catalog.Snapshot) {
 func (t *Table) Reach(revision uint64, received *catalogv1.Scope) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.demoteEarlierBuilds()
 	t.endReceiving()
 	beyond := t.deferred.report(revision)
 	if beyond != nil {

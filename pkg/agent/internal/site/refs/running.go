@@ -1,9 +1,11 @@
 package refs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
+	"sync/atomic"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
@@ -20,19 +22,21 @@ type running struct {
 	stop     context.CancelCauseFunc
 	record   *catalogv1.Record // when it began
 	priority transferv1.Priority
-	ahead    string // the digest that it fetches ahead of the tag; empty: it moves the tag
+	image    string // the digest that it fetches
+	ahead    bool   // the tag does not move
+
+	left     atomic.Int64 // the bytes that it still has to fetch; 0 before its first plan
+	replaced atomic.Bool  // it continues, although a newer image is wanted in its place
 }
 
-// WhileKept calls deliver for a record, with a context that Unkeep, Supersede, Interrupt and Retain end. Then it
+// WhileKept calls deliver for a record, with a context that Retain and the methods in this file can end. Then it
 // returns causes.ErrChanged. ahead means that the tag does not move.
 func (t *Table) WhileKept(ctx context.Context, wanted *catalogv1.Record, ahead bool, deliver func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	ref, r := catalog.RefOf(wanted), &running{stop: stop}
+	ref, r := catalog.RefOf(wanted), &running{stop: stop, image: wanted.GetTarget().GetDigest(), ahead: ahead}
 	r.record, _ = t.deps.Desired.Catalog().Get(ref)
-	if r.priority, _ = t.Priority(ref); ahead {
-		r.ahead = wanted.GetTarget().GetDigest()
-	}
+	r.priority, _ = t.Priority(ref)
 	t.edit(ref, func(e *entry) { e.running = r })
 	defer t.edit(ref, func(e *entry) {
 		if e.running == r {
@@ -44,7 +48,11 @@ func (t *Table) WhileKept(ctx context.Context, wanted *catalogv1.Record, ahead b
 	if record.GetRevision() > wanted.GetRevision() || catalog.Optional(record) || !t.deps.Desired.Keeps(ref) {
 		return causes.ErrChanged
 	}
-	if err := deliver(ctx); !errors.Is(context.Cause(ctx), causes.ErrUnkept) {
+	err := deliver(ctx)
+	if r.replaced.Load() {
+		t.deps.Queue.Add(queue.KeyOf(ref)) // its tag may have to go again
+	}
+	if !errors.Is(context.Cause(ctx), causes.ErrUnkept) {
 		return err
 	}
 	return causes.ErrChanged
@@ -58,7 +66,10 @@ func (t *Table) WhilePutting(ref catalog.Ref, put func() error) error {
 	return put()
 }
 
-// Unkeep ends the delivery of a ref that the group no longer keeps, if there is one.
+// IsRunning reports whether a ref is being delivered. It need not be pending: see Displace.
+func (t *Table) IsRunning(ref catalog.Ref) bool { return t.get(ref).running != nil }
+
+// Unkeep ends the delivery of a ref whose image must not arrive, if there is one.
 func (t *Table) Unkeep(ref catalog.Ref) {
 	if r := t.get(ref).running; r != nil {
 		r.stop(causes.ErrUnkept)
@@ -90,10 +101,93 @@ func (t *Table) supersedes(record *catalogv1.Record, r *running) bool {
 	p, _ := t.Priority(catalog.RefOf(record))
 	return reconcile.Successor{
 		SameImage: next == catalog.TagDigest(t.deps.Desired.Project(r.record)),
-		Ahead:     r.ahead != "", StillNeeded: desired.HasContent(record, r.ahead),
+		Ahead:     r.ahead, StillNeeded: desired.HasContent(record, r.image),
 		Outranks:   p > r.priority || p == transferv1.Priority_PRIORITY_URGENT,
 		NoNewImage: next == "" || desired.HasContent(r.record, next) || t.shows(record.GetRepository(), next),
 	}.Interrupts()
+}
+
+// Overtake decides about the delivery of a ref whose tag has moved on to an image that lacks some bytes.
+func (t *Table) Overtake(ref catalog.Ref, lacks int64) {
+	if r := t.get(ref).running; r != nil {
+		t.replace(ref, r, reconcile.Successor{Sooner: lacks < r.left.Load()})
+	}
+}
+
+// Displace decides about the delivery of a ref when newer tags may have taken its place. Of the images that the group no
+// longer keeps, one in each repository may continue, and gets its tag. Otherwise nothing would arrive while builds come
+// faster than the link carries them.
+func (t *Table) Displace(ref catalog.Ref) {
+	view, r := t.deps.Desired, t.get(ref).running
+	if r == nil {
+		return
+	}
+	if view.Keeps(ref) {
+		t.demoteIfPassed(ref, r)
+		return
+	}
+	record, _ := view.Record(ref)
+	if record == nil || !catalog.IsRelease(ref.Tag) || !view.SelectedAt(t.deps.Group, ref) {
+		t.Unkeep(ref)
+		return
+	}
+	t.replace(ref, r, reconcile.Successor{Ahead: r.ahead, NoNewImage: t.showsNewer(r.record), Sooner: t.hasRival(ref, r)})
+}
+
+// replace ends a delivery that has a successor, or lets it continue.
+func (t *Table) replace(ref catalog.Ref, r *running, s reconcile.Successor) {
+	ends := s.Interrupts()
+	r.replaced.Store(!ends)
+	t.edit(ref, func(e *entry) {
+		if ends && e.running == r {
+			e.interrupt()
+		}
+	})
+}
+
+// hasRival reports whether another image of the repository will arrive sooner than that of a delivery, and is newer or
+// was replaced, too. Of two that lack the same, the older one has been on its way for longer.
+func (t *Table) hasRival(ref catalog.Ref, r *running) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, other := range t.competitors(ref, r) {
+		newness := catalog.CompareAge(r.record, other.record)
+		sooner := cmp.Or(cmp.Compare(other.left.Load(), r.left.Load()), newness) < 0
+		if sooner && (newness > 0 || other.replaced.Load()) {
+			return true
+		}
+	}
+	return false
+}
+
+// competitors returns the deliveries that fetch other releases for the repository of one. The caller holds Table.mu.
+func (t *Table) competitors(ref catalog.Ref, r *running) map[catalog.Ref]*running {
+	found := map[catalog.Ref]*running{}
+	for name, other := range t.deliveries {
+		isOtherRelease := name.Repository == ref.Repository && catalog.IsRelease(name.Tag) && other.image != r.image
+		if isOtherRelease && !other.ahead && other.left.Load() > 0 {
+			found[name] = other
+		}
+	}
+	return found
+}
+
+// showsNewer reports whether this site has delivered a release of a record's repository that is newer than it.
+func (t *Table) showsNewer(than *catalogv1.Record) bool {
+	view := t.deps.Desired
+	for record := range view.Catalog().Repository(than.GetRepository()) {
+		if !catalog.IsRelease(record.GetTag()) || catalog.CompareAge(record, than) >= 0 {
+			continue
+		}
+		image := catalog.TagDigest(view.Project(record))
+		if image == "" || desired.HasContent(than, image) {
+			continue
+		}
+		if st, err := t.Stored(catalog.RefOf(record)); err == nil && st.Base == image {
+			return true
+		}
+	}
+	return false
 }
 
 // shows reports whether this site has delivered an image to some tag of a repository.

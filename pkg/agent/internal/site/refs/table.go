@@ -46,12 +46,15 @@ type Store interface {
 // Deps is what a Table needs.
 type Deps struct {
 	Site    string
+	Group   string
 	Store   Store
 	Desired *desired.View
 	Names   *rename.Map // nil if the registry uses the names of the catalog
 	Queue   *queue.Queue
 	Report  wait.Notifier // set when the site has something new to report
 	Env     *env.Env      // may be nil
+
+	Embedded, Headquarters bool // what kind of registry the site has
 }
 
 // Table has one entry for each ref. It is safe for concurrent use.
@@ -67,12 +70,14 @@ type Table struct {
 	mu      sync.Mutex
 	entries map[catalog.Ref]*entry // without those that are empty
 	// Indexes of the entries. edit keeps them up to date.
-	pending pendingRefs
-	pushes  map[catalog.Ref]*entry // those with an unpublished push
+	pending    pendingRefs
+	pushes     map[catalog.Ref]*entry // those with an unpublished push
+	deliveries map[catalog.Ref]*running
 	// The entries with a note of each bounded kind.
 	seen, pushed, effort, lost *simplelru.LRU[catalog.Ref, struct{}]
 
 	order     sorted.Set[*position] // see order.go
+	moved     []*position           // see demoteEarlierBuilds
 	receiving bool                  // see ExpectOlder
 	opened    time.Time
 
@@ -92,6 +97,7 @@ type entry struct {
 	position *position          // in the order, or nil
 	skipped  bool               // it has left the order, although it is pending
 	noRoom   bool               // its last failure was a causes.NoRoomError
+	earlier  uint64             // the pending revision, if that is an earlier build: see earlier.go
 	running  *running           // the delivery in progress
 	putting  bool               // it puts the tag just now
 
@@ -117,7 +123,7 @@ func Open(deps Deps) (*Table, error) {
 	t := &Table{
 		deps: deps, Written: wait.NewNotifier(), OldChanged: wait.NewNotifier(), order: newOrder(), opened: deps.Env.Now(),
 		entries: map[catalog.Ref]*entry{}, pending: newPendingRefs(), pushes: map[catalog.Ref]*entry{},
-		shortages: map[string]Shortage{},
+		shortages: map[string]Shortage{}, deliveries: map[catalog.Ref]*running{},
 	}
 	bounded := func(drop func(*entry)) *simplelru.LRU[catalog.Ref, struct{}] {
 		notes, _ := simplelru.NewLRU(maxNotes, func(ref catalog.Ref, _ struct{}) { t.editLocked(ref, drop) })
@@ -181,6 +187,7 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	}
 	index(t.entries, ref, e, *e != entry{})
 	index(t.pushes, ref, e, e.push != nil)
+	index(t.deliveries, ref, e.running, e.running != nil)
 	if was.pending != nil && e.pending == nil { // another worker may have done it
 		t.deps.Queue.WakeKey(queue.OlderTags|queue.Set|queue.Space, queue.KeyOf(ref))
 	}

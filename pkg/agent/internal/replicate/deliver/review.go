@@ -1,0 +1,69 @@
+package deliver
+
+import (
+	"context"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// reviewEvery is how often a delivery asks whether it is still worth the link.
+const reviewEvery = time.Second
+
+// signatureAgain is the time between two checks of a signature that stays for an image that is on its way.
+const signatureAgain = time.Minute
+
+// keepReviewing lets the table review the delivery of a record regularly, until stop is called. If the tag has moved on,
+// it finds out how much the new image lacks.
+func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	ref := catalog.RefOf(wanted)
+	var successor *delivery // only its manifests are gathered
+	stopRepeating := wait.Repeat(ctx, reviewEvery, func() {
+		dr.Refs.Displace(ref)
+		_, next := dr.Desired.Record(ref)
+		image := catalog.TagDigest(next)
+		if image == "" || image == catalog.TagDigest(wanted) {
+			return
+		}
+		if successor == nil || catalog.TagDigest(successor.wanted) != image {
+			d := newDelivery(dr, ref, next, "")
+			if d.gather(ctx) != nil {
+				return // the running delivery is the only one that can arrive
+			}
+			successor = d
+		}
+		dr.Refs.Overtake(ref, successor.lacks())
+	})
+	return func() {
+		cancel()
+		stopRepeating()
+	}
+}
+
+// lacks returns how many bytes of the gathered blobs are neither in the registry nor in the spool. It expects no saving
+// from deltas: if they then saved less, each push could overtake the one before it.
+func (d *delivery) lacks() (n int64) {
+	for digest, size := range d.blobSizes {
+		if repos, _ := d.site.Store.BlobRepositories(digest); len(repos) == 0 {
+			status, _ := d.site.Store.Spool().Stat(digest) // zero if it is not there
+			n += max(size-status.Received, 0)
+		}
+	}
+	return n
+}
+
+// signsUnderway reports whether a ref is the signature of an image that is being delivered. That image may get its tag
+// although it is no longer kept, and clusters must be able to verify it then.
+func (dr *Deliverer) signsUnderway(ref catalog.Ref) bool {
+	signed := catalog.SignedDigest(ref.Tag)
+	if signed == "" {
+		return false
+	}
+	underway := map[string]bool{}
+	dr.Underway.AddDigests(ref.Repository, underway)
+	return underway[signed]
+}
