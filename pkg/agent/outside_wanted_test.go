@@ -42,11 +42,11 @@ func slowTree(t *testing.T, shape string, below spec) (hq *site, near, far []*si
 func TestUnwantedImageLeavesTheLink(t *testing.T) {
 	const ref = "shop/web:main"
 	for _, shape := range slowShapes {
-		for _, reaction := range []string{"push", "unpublish", "next version"} {
+		for _, reaction := range []string{"push", "unpublish", "delete", "next version"} {
 			subtestInWorld(t, shape+"/"+reaction, func(t *testing.T) {
 				hq, near, far := slowTree(t, shape, spec{extra: "subscribe: {keep: 1}\n"})
 				hq.quiet(ref, hq.push(ref, image(1<<10, 1)))
-				hq.push(ref, image(200*slowRate, 1))
+				mistake := hq.push(ref, image(200*slowRate, 1))
 				time.Sleep(20 * time.Second)
 
 				began := time.Now()
@@ -55,13 +55,15 @@ func TestUnwantedImageLeavesTheLink(t *testing.T) {
 					for _, s := range far {
 						s.shows(fixed, fix)
 					}
+				} else if reaction == "delete" {
+					must(t, hq.registry.DeleteManifest(t.Context(), "shop/web", mistake))
 				} else {
 					hq.unpublish(ref)
 				}
 				if took := time.Since(began); took > 10*time.Second {
 					t.Errorf("the correction took %v", took)
 				}
-				time.Sleep(time.Minute)
+				time.Sleep(70 * time.Second) // a flight lingers for those who have followed it
 				if n := sum("fanout_transfer_active_flights", near...); n > 0 {
 					t.Errorf("%v blobs still use the link", n)
 				}
