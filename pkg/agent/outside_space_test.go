@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 
@@ -107,7 +109,7 @@ func TestSpace_PreviousImages(t *testing.T) {
 }
 
 func TestSpace_OldImageStays(t *testing.T) {
-	for name, next := range map[string]string{"a tag moves": "shop/web:1"} {
+	for name, next := range map[string]string{"a tag moves": "shop/web:1", "keep": "shop/web:2"} {
 		subtestInWorld(t, name, func(t *testing.T) {
 			hq, city, d := startSmallCity(t, "subscribe: {keep: 1}\n")
 			old := hq.push("shop/web:1", image(10*mib, 1)) // there is no room for a second copy in the spool
@@ -180,6 +182,26 @@ func TestSpace_UnfinishedUpload(t *testing.T) {
 			carried(16*mib, mib)
 		})
 	}
+}
+
+// During a freeze, content goes into the private repository, where it has no tag until all of it has arrived.
+func TestSpace_SparesWhatHasArrived(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city, _ := startSmallCity(t, "holds: {staged: private}\n")
+		_, err := city.admin.SetFreeze(t.Context(), &adminv1.SetFreezeRequest{
+			Reason: "stocktaking", Until: timestamppb.New(time.Now().Add(time.Hour))})
+		must(t, err)
+		hq.push("shop/model:1", image(smallDiskSize, 1)) // each of its attempts collects garbage
+		hq.linkTo(city).Shape(world.Mbit, time.Millisecond)
+		img := registrytest.NewImage(1, registrytest.Bytes(1, releaseSize), registrytest.Bytes(2, 1<<10))
+		hq.push("shop/web:1", img)
+		until(t, "the small layer is there", func() bool { return city.stores(img) })
+		hq.stopLink(city.group)
+		time.Sleep(2 * time.Minute)
+		if !city.stores(img) {
+			t.Error("it was collected")
+		}
+	})
 }
 
 // The spool of a province gives way to its registry. Its cities also get what it has no room for.

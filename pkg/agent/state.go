@@ -134,6 +134,7 @@ func (a *Agent) openEmbedded(underway *deliver.Underway) (err error) {
 	a.registryCert, a.countCollection = a.embedded.access.Cert, holds.CollectionReporter(a.Metrics)
 	a.collection = &holds.Collection{
 		Desired: a.desired, Refs: a.refs, Names: a.Names, Store: a.Store.Store, Checks: a.Checks, Underway: underway.AddDigests,
+		Holds: func(private bool) (map[string]local.HoldState, error) { return a.registry.Holds(private) },
 	}
 	return nil
 }

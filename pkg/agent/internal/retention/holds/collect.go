@@ -30,6 +30,8 @@ type Collection struct {
 	Names   *naming.Names
 	Store   *store.Store
 	Checks  *local.Checks
+	// Holds is local.Registry.Holds.
+	Holds func(private bool) (map[string]local.HoldState, error)
 	// Underway adds the digests that deliveries in progress put into a repository.
 	Underway func(repo string, keep map[string]bool)
 }
@@ -73,6 +75,18 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 			for _, root := range append([]*registry.Descriptor{t.Descriptor}, t.Referrers...) {
 				keep[root.GetDigest()] = true
 				// If a manifest is not in the cache, either nothing under it was delivered yet, or a tag shows all of it.
+				_ = c.Desired.Platforms.Walk(context.Background(), get, root, add)
+			}
+		}
+	}
+	if held { // a hold that was begun, as during a freeze, has no tag either
+		stored, err := c.Holds(true)
+		if err != nil {
+			return nil, err
+		}
+		for key, state := range stored {
+			if state == local.HoldBegun {
+				root := &registry.Descriptor{Digest: parseHold(key, true).digest}
 				_ = c.Desired.Platforms.Walk(context.Background(), get, root, add)
 			}
 		}
