@@ -1,0 +1,127 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// pull reads an image by its tag, as a node does.
+func (s *site) pull(ctx context.Context, repo, tag string) error {
+	m, err := s.registry.Manifest(ctx, repo, tag)
+	if err != nil {
+		return err
+	}
+	parsed, err := registry.ParseManifest(m)
+	for _, b := range parsed.Blobs {
+		body, err := s.registry.OpenBlob(ctx, repo, b.GetDigest(), 0, -1)
+		if err != nil {
+			return err
+		}
+		content, _ := io.ReadAll(body)
+		body.Close()
+		if registry.DigestOf(content) != b.GetDigest() {
+			return fmt.Errorf("blob %s is damaged", b.GetDigest())
+		}
+	}
+	return err
+}
+
+// A day of the test lasts two minutes, and holds last a week of such days. No regular garbage collection runs.
+const shortDay, shortNight = time.Minute, time.Minute
+
+// shutByDay gives a group a link that is open only at night, and waits for the first morning.
+func (s *site) shutByDay(group string, days int) {
+	first := time.Now().UTC().Truncate(time.Minute).Add(time.Minute)
+	var periods []string
+	for day := range days {
+		morning := first.Add(time.Duration(day) * (shortDay + shortNight))
+		periods = append(periods, fmt.Sprintf("{from: %q, to: %q, rate: 0}", morning.Format("15:04"), morning.Add(shortDay).Format("15:04")))
+	}
+	s.applyBudget(fmt.Sprintf("{groups: [%s], timezone: UTC, link: [%s]}", group, strings.Join(periods, ", ")))
+	time.Sleep(time.Until(first))
+}
+
+// The tree has the shape of the reference tree in package integration, and the settings of deploy/fabric. A city has a small
+// disk, and a link that is shut by day. Each day brings twenty builds, of which an early one is promoted.
+func TestSpace_ManyBuilds_Long(t *testing.T) {
+	days, holdDays, builds, size := 10, 7, 20, int64(8*mib)
+	if testing.Short() {
+		days, holdDays, builds, size = 4, 1, 6, 9*mib/2
+	}
+	inWorld(t, func(t *testing.T) {
+		const buildSize, cities = 512 << 10, "subscribe: {repositories: ['shop/**'], keep: 3}"
+		d := &smallDisk{size: size}
+		g := layBesideOneHarbor(t, "hq",
+			spec{name: "gd-a", group: "hq/guangdong"}, spec{name: "gd-b", group: "hq/guangdong"}, spec{name: "gd-c", group: "hq/guangdong"},
+			spec{name: "sz-a", group: "hq/guangdong/shenzhen"}, spec{name: "zh-a", group: "hq/guangdong/zhuhai", edit: d.mount})
+		for _, s := range g.all {
+			s.settings += fmt.Sprintf("holds: {staged: private, duration: %s}\n", time.Duration(holdDays)*(shortDay+shortNight))
+			s.start()
+		}
+		for _, s := range g.all {
+			s.ready()
+		}
+		hq, city := g.members[0], g.all["zh-a"]
+		g.SetProject("shop", harbortest.Project{})
+		g.SetWebhooks("shop", g.Webhooks("app")...)
+		example, err := os.ReadFile("../../deploy/fabric/groups.yaml")
+		must(t, err)
+		must(t, says(string(example), cities))
+		hq.applyGroups(false, "{groups: ['hq/*/*'], "+cities+"}")
+		hq.setPolicy(&catalogv1.Policy{Name: "shop", Repositories: []string{"shop/**"}, Delivery: "staged"})
+		waves := []string{"{name: south, groups: ['hq/guangdong/**'], soak: 5s}", "{name: rest, groups: ['**']}"}
+
+		live := hq.push("shop/web:0.0", image(buildSize, 1))
+		hq.promote("shop/web:0.0", "live", waves...).ends("succeeded")
+		pulls := 0
+		stopPulls := wait.Repeat(t.Context(), 3*time.Second, func() {
+			pulls++
+			if err := city.pull(t.Context(), "shop/web", "live"); err != nil {
+				t.Errorf("pull %d of live: %v", pulls, err)
+			}
+		})
+		defer stopPulls()
+
+		hq.shutByDay(city.group, days)
+		var use []int64 // in KiB, at the end of each night
+		for day := range days {
+			morning, before := time.Now(), live
+			var rollout startedRollout
+			for build := range builds {
+				time.Sleep(2 * time.Second)
+				ref := fmt.Sprintf("shop/web:%d.%d", day+1, build)
+				digest := hq.push(ref, image(buildSize, 1))
+				if build == 1 {
+					live, rollout = digest, hq.promote(ref, "live", waves...)
+				}
+			}
+			if city.digestOf("shop/web:live") != before {
+				t.Errorf("day %d: the link was not shut", day+1)
+			}
+			time.Sleep(time.Until(morning.Add(shortDay + shortNight)))
+			city.shows("shop/web:live", live)
+			rollout.ends("succeeded")
+			hq.treeSays(city.name, "synced")
+			used, _ := d.measure()
+			use = append(use, used>>10)
+		}
+		stopPulls()
+		t.Logf("%d pulls; KiB in use after each night: %v; peak %d of %d", pulls, use, d.peak>>10, size>>10)
+		if grown := use[days-1] - slices.Max(use[:holdDays+1]); grown<<10 > buildSize {
+			t.Errorf("the use has grown by %d KiB after the first holds had ended", grown)
+		}
+		d.keptReserve(t)
+	})
+}
