@@ -327,7 +327,7 @@ func (s *sim) publish(r *rand.Rand, f *ref, img *image) *site {
 			s.fail("durable: publish has succeeded, but only %d registries have the image: %v", n, done)
 		}
 		if s.hq().shared && done.GetCopies() != 1 {
-			s.fail("durable: publish counts %d copies in one registry", done.GetCopies())
+			s.fail("durable: publish counts %d copies in one registry: %v", done.GetCopies(), done)
 		}
 		if n := s.logsSince(pushed); isNew && n <= len(s.hq().sites)/2 {
 			s.fail("durable: publish has succeeded, but only %d members could write their log: %v", n, done)
