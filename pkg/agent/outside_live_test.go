@@ -131,7 +131,7 @@ func TestKeep_ChannelStays(t *testing.T) {
 	}
 }
 
-// TestKeep_VersionsComeAndGo: only the last promoted version is live, and another promotion brings an earlier one back.
+// TestKeep_VersionsComeAndGo: only the last two promoted versions stay, and another promotion brings an earlier one back.
 func TestKeep_VersionsComeAndGo(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		hq, city := startKeepingCity(t, 1)
@@ -139,14 +139,14 @@ func TestKeep_VersionsComeAndGo(t *testing.T) {
 			hq.promote("app/web:test@"+hq.build("app/web", "test"), version, everywhere).in("succeeded", 1)
 		}
 		hq.build("app/web", "test")
-		city.settlesOn("app/web", "test v3")
+		city.settlesOn("app/web", "3fa9c1e test v3")
 
 		again := hq.promote("app/web:v1", "", everywhere)
 		again.in("succeeded", 1)
 		if city.gone("app/web:v1") == nil {
 			t.Error("the rollout has succeeded, and the city lacks its tag")
 		}
-		city.settlesOn("app/web", "test v1")
+		city.settlesOn("app/web", "test v1 v3")
 		if third := hq.promote("app/web:v1", "", everywhere); third != again {
 			t.Error("the promotion of a live tag has started a rollout")
 		}
@@ -175,5 +175,38 @@ func TestKeep_PinSparesTags(t *testing.T) {
 		city.settlesOn("app/web", "1.0 moves")
 		hq.unpublish(pin)
 		city.settlesOn("app/web", "moves")
+	})
+}
+
+// TestKeep_OnlyOwnReleasesReplaceAVersion: promotions for other groups don't, and neither do those that were rolled back.
+// That holds after all of them have settled, and when headquarters' retention has deleted the version.
+func TestKeep_OnlyOwnReleasesReplaceAVersion(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq", own: true, extra: "holds: {duration: 1m}\n"},
+			spec{name: "sz", group: "hq/sz", extra: "subscribe: {keep: 1}\n"})
+		hq, city := sites["hq"], sites["sz"]
+		hq.treeSays("sz", "synced")
+		release := func(tag, wave string) startedRollout {
+			r := hq.promote("app/web:"+tag+"@"+hq.build("app/web", tag), "", wave)
+			r.in("succeeded", 1)
+			return r
+		}
+		release("1.0", "{name: cities, groups: [hq/sz]}")
+		for _, tag := range []string{"1.1", "1.2"} {
+			release(tag+"-rc", "{name: lab, groups: [hq]}")
+			bad := release(tag, everywhere)
+			bad.steer("rollback")
+			bad.ends("rolled-back")
+		}
+		hq.build("app/web", "test")
+		city.settlesOn("app/web", "1.0 test")
+
+		release("1.3-rc", "{name: lab, groups: [hq]}") // the others settle now at the latest
+		hq.deleteTag("app/web:1.0")
+		city.settlesOn("app/web", "1.0 1.3-rc")
+		city.kill()
+		must(t, os.RemoveAll(city.dataPath("")))
+		city.start()
+		city.settlesOn("app/web", "1.0 1.3-rc")
 	})
 }

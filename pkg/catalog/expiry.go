@@ -90,8 +90,8 @@ func (x *Expiry) unsettled(rec *catalogv1.Record) bool {
 	})
 }
 
-// liveReleases returns the images of rollouts that have not settled. For a staged repository it adds the newest other
-// image of each group, which is the newest of all after a rollback.
+// liveReleases returns the images of rollouts that have not settled, and the live ones of the others. For a staged
+// repository it adds the newest other image of each group, which is the newest of all after a rollback.
 func (x *Expiry) liveReleases(repo string) map[string]bool {
 	if live, ok := x.released[repo]; ok {
 		return live
@@ -117,6 +117,14 @@ func (x *Expiry) liveReleases(repo string) map[string]bool {
 		for g := range groups {
 			if i := slices.IndexFunc(settled, func(rec *catalogv1.Record) bool { return shownDigest(rec, g) != "" }); i >= 0 {
 				live[shownDigest(settled[i], g)] = true
+			}
+		}
+	}
+	if x.snap.groupLevel >= liveLevel {
+		promoted := onlyPromoted(settled)
+		for g := range groups {
+			for _, t := range x.snap.Newest(0).For(g).tagsAmong(promoted, nil).Live() {
+				live[t.Image] = true
 			}
 		}
 	}

@@ -32,6 +32,30 @@ func PromotedAt(rec *catalogv1.Record) time.Time {
 	return time.Time{}
 }
 
+// promotedForAllAt is PromotedAt for the rollouts that have become the base.
+func promotedForAllAt(rec *catalogv1.Record) time.Time {
+	switch l := rec.GetLifecycle(); {
+	case l.GetPromotedForAllAt() != nil:
+		return l.PromotedForAllAt.AsTime()
+	case l.GetPromotedAt() == nil && countRollouts(rec.GetReleases()) == 0:
+		return PromotedAt(rec) // the estimate
+	}
+	return time.Time{}
+}
+
+// releasedAt is PromotedAt for the rollouts that have reached a group, and were not rolled back.
+func releasedAt(rec *catalogv1.Record, group string) time.Time {
+	if releaseOf(rec, group).GetRollout() != "" {
+		return PromotedAt(rec)
+	}
+	return promotedForAllAt(rec)
+}
+
+// onlyPromoted returns the records that have had a rollout. The others don't decide what is live.
+func onlyPromoted(records []*catalogv1.Record) []*catalogv1.Record {
+	return slices.DeleteFunc(slices.Clone(records), func(rec *catalogv1.Record) bool { return PromotedAt(rec).IsZero() })
+}
+
 // notePromotion makes a record the last promoted one of its repository, even if the clock has gone back.
 func (e *edit) notePromotion(rec *catalogv1.Record) {
 	if e.m.level < liveLevel {
@@ -44,22 +68,36 @@ func (e *edit) notePromotion(rec *catalogv1.Record) {
 			at = earlier.Add(time.Nanosecond)
 		}
 	}
-	setPromotedAt(rec, at)
+	setPromotion(rec, at, promotedForAllAt(rec))
+}
+
+// notePromotionForAll notes that the layer of a rollout has become the base of a record.
+func (e *edit) notePromotionForAll(rec *catalogv1.Record) {
+	if e.m.level >= liveLevel {
+		setPromotion(rec, PromotedAt(rec), PromotedAt(rec))
+	}
 }
 
 // keepPromotion lets a changed record remember its promotion. So a channel stays one after a signature or a push.
 func (e *edit) keepPromotion(held, rec *catalogv1.Record) {
-	if e.m.level < liveLevel || rec.GetLifecycle().GetPromotedAt() != nil {
-		return
-	}
-	if at := PromotedAt(held); !at.IsZero() {
-		setPromotedAt(rec, at)
+	forgotten := rec.GetLifecycle().GetPromotedAt() == nil && !PromotedAt(held).IsZero()
+	if e.m.level >= liveLevel && forgotten {
+		setPromotion(rec, PromotedAt(held), promotedForAllAt(held))
 	}
 }
 
-func setPromotedAt(rec *catalogv1.Record, at time.Time) {
+// marksRelease reports whether only a layer says that a tag was promoted for its groups. It must stay then, even if the
+// base has the same image, as in a repository that is not staged.
+func (e *edit) marksRelease(rec *catalogv1.Record, l *layer) bool {
+	return e.m.level >= liveLevel && l.Rollout != "" && promotedForAllAt(rec).Before(PromotedAt(rec))
+}
+
+func setPromotion(rec *catalogv1.Record, at, forAll time.Time) {
 	rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
 	rec.Lifecycle.PromotedAt = timestamppb.New(at)
+	if !forAll.IsZero() {
+		rec.Lifecycle.PromotedForAllAt = timestamppb.New(forAll)
+	}
 }
 
 // Tags returns the selected tags that the set's group shows in a repository, whether they are in the set or not. Only
@@ -100,8 +138,8 @@ func (n *Newest) tagsAmong(records []*catalogv1.Record, selects func(string) boo
 	for i, rec := range shown {
 		image := ShownBy(rec, n.group)
 		tags[i] = keep.Tag{
-			Name: rec.Tag, Image: image, Promoted: PromotedAt(rec), Moved: len(knownDigests(rec)) > 1,
-			Pinned: hasPin(rec, shortDigest(image), pinned),
+			Name: rec.Tag, Image: image, Promoted: PromotedAt(rec), Released: releasedAt(rec, n.group),
+			Moved: len(knownDigests(rec)) > 1, Pinned: hasPin(rec, shortDigest(image), pinned),
 		}
 	}
 	return keep.New(int(n.keep), tags)
@@ -126,8 +164,7 @@ func (s *Snapshot) MakesLive(p *catalogv1.Plan, it *catalogv1.RolloutItem) bool 
 		return false
 	}
 	repo := it.GetRepository()
-	promoted := slices.DeleteFunc(slices.Collect(s.Releases(repo)),
-		func(rec *catalogv1.Record) bool { return PromotedAt(rec).IsZero() })
+	promoted := onlyPromoted(slices.Collect(s.Releases(repo)))
 	isItem := func(t keep.Tag) bool { return t.Name == it.GetTag() }
 	for _, wave := range p.GetWaves() {
 		for _, path := range wave.GetGroups() {

@@ -205,6 +205,7 @@ func (e *edit) fold(rec *catalogv1.Record, r *catalogv1.Rollout) {
 			rec.Releases = slices.Insert(rec.Releases, stale, left)
 			free, i = free+1, i+1
 		}
+		e.notePromotionForAll(rec)
 		rebase(rec, own)
 	}
 	for _, l := range rec.Releases[free:i] { // layers with the same image become one
@@ -266,6 +267,8 @@ func (e *edit) tidy(rec *catalogv1.Record) {
 			i++
 		case len(l.Groups) == 0:
 			rec.Releases = slices.Delete(rec.Releases, i, i+1)
+		case e.marksRelease(rec, l):
+			i++
 		case l.Target.GetDigest() == TagDigest(rec) && !e.rules.isNewest(rec, i) && !e.mayHide(rec, i):
 			rec.Referrers = unite(rec.Referrers, l.Referrers)
 			rec.Releases = slices.Delete(rec.Releases, i, i+1)

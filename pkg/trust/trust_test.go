@@ -112,7 +112,8 @@ func TestSign_AllFields(t *testing.T) {
 	rec = signed(rec)
 	verify := func() error { return d.VerifyRecord(rec, "hq/gd/sz", now) }
 	each(t, rec, unsigned, verify)
-	each(t, rec.Lifecycle, map[protoreflect.Name]bool{"promoted_at": true}, verify) // for the same reason as budgets
+	unknownToOlder := map[protoreflect.Name]bool{"promoted_at": true, "promoted_for_all_at": true}
+	each(t, rec.Lifecycle, unknownToOlder, verify)
 	other := signed(record())
 	if other.Lifecycle = rec.Lifecycle; !errors.Is(d.VerifyRecord(other, "hq/gd/sz", now), trust.ErrForged) {
 		t.Error("a lifecycle that was added on the way is accepted")

@@ -26,7 +26,7 @@ func isChannel(t Tag) bool {
 func compareChannels(a, b Tag) int {
 	switch {
 	case hasDigit(a.Name) == hasDigit(b.Name):
-		return comparePromotions(a, b)
+		return b.Promoted.Compare(a.Promoted)
 	case hasDigit(a.Name):
 		return 1
 	}

@@ -1,7 +1,8 @@
 // Package keep decides whether an image may leave a site that has subscribe.keep.
 //
 // An image stays while it is pinned, while it is live, or until enough newer ones can be pulled at the site. The live
-// images are those of the channels, such as "live", and those of the last promoted version.
+// images are those of the channels, such as "live", and those of the last promoted version. The version before it
+// stays, too: clusters run it until they have deployed the last one, and a rollback returns to it.
 //
 // The catalog uses Spared to decide which records a group needs, so a change of its result needs a feature level.
 package keep
@@ -12,12 +13,17 @@ import (
 	"time"
 )
 
+// sparedVersions is the number of rollouts whose versions stay: the last one, and the one before it.
+const sparedVersions = 2
+
 // Tag is a tag that the catalog gives to a group. It is neither a signature nor a pin.
 type Tag struct {
 	Name  string
 	Image string
 	// Promoted is when the last rollout of the tag started. It is zero if there was none.
 	Promoted time.Time
+	// Released is like Promoted, but only counts rollouts that have reached the group and were not rolled back.
+	Released time.Time
 	// Moved means that the tag has had another image.
 	Moved bool
 	// Pinned means that the image has a pin.
@@ -29,7 +35,7 @@ type Repository struct {
 	keep     int
 	tags     []Tag // the newest first
 	channels []Tag // in the order of compareChannels
-	versions []Tag // the other promoted tags, the last promoted first
+	versions []Tag // the other released tags, the last released first
 	pinned   map[string]bool
 }
 
@@ -41,15 +47,14 @@ func New(keep int, tags []Tag) *Repository {
 			r.pinned[t.Image] = true
 		}
 		switch {
-		case t.Promoted.IsZero():
-		case isChannel(t):
+		case !t.Promoted.IsZero() && isChannel(t):
 			r.channels = append(r.channels, t)
-		default:
+		case !t.Released.IsZero():
 			r.versions = append(r.versions, t)
 		}
 	}
 	slices.SortStableFunc(r.channels, compareChannels)
-	slices.SortStableFunc(r.versions, comparePromotions)
+	slices.SortStableFunc(r.versions, func(a, b Tag) int { return b.Released.Compare(a.Released) })
 	return r
 }
 
@@ -58,7 +63,7 @@ func New(keep int, tags []Tag) *Repository {
 func (r *Repository) MayGo(image string, arrived func(Tag) bool) bool {
 	hasImage := func(t Tag) bool { return t.Image == image }
 	isHere := func(t Tag) bool { return hasImage(t) || arrived(t) }
-	if r.pinned[image] || slices.ContainsFunc(r.liveAmong(isHere), hasImage) {
+	if r.pinned[image] || slices.ContainsFunc(r.releases(sparedVersions, isHere), hasImage) {
 		return false
 	}
 
@@ -79,14 +84,12 @@ func (r *Repository) MayGo(image string, arrived func(Tag) bool) bool {
 }
 
 // Live returns the live tags of a site at which everything has arrived.
-func (r *Repository) Live() []Tag {
-	return r.liveAmong(func(Tag) bool { return true })
-}
+func (r *Repository) Live() []Tag { return r.releases(1, all) }
 
-// Spared returns the live and the pinned images. They stay however many newer ones arrive.
+// Spared returns the images that stay however many newer ones arrive.
 func (r *Repository) Spared() map[string]bool {
 	images := maps.Clone(r.pinned)
-	for _, t := range r.Live() {
+	for _, t := range r.releases(sparedVersions, all) {
 		images[t.Image] = true
 	}
 	return images
@@ -95,32 +98,37 @@ func (r *Repository) Spared() map[string]bool {
 // IsFull reports whether the repository has as many images as the group keeps, or more.
 func (r *Repository) IsFull() bool {
 	const olderThanAll = ""
-	return r.MayGo(olderThanAll, func(Tag) bool { return true })
+	return r.MayGo(olderThanAll, all)
 }
 
-// liveAmong returns the live tags of a site that has only some tags. A promotion to a channel does not replace the last
-// version, since some clusters may follow "canary" while others run "v1.2.3".
-func (r *Repository) liveAmong(isHere func(Tag) bool) []Tag {
-	var channels, versions []Tag
+// releases returns the channels of a site that has only some tags, and the versions of its last rollouts. A promotion to a
+// channel replaces no version, since some clusters may follow "canary" while others run "v1.2.3".
+func (r *Repository) releases(rollouts int, isHere func(Tag) bool) (tags []Tag) {
 	for _, t := range r.channels {
-		if len(channels) == maxChannels {
+		if len(tags) == maxChannels {
 			break
 		}
 		if isHere(t) {
-			channels = append(channels, t)
+			tags = append(tags, t)
 		}
 	}
+
+	var current time.Time // all tags of one rollout have the same time
 	for _, t := range r.versions {
-		ofEarlierRollout := len(versions) > 0 && t.Promoted.Before(versions[0].Promoted)
-		if ofEarlierRollout {
+		ofEarlierRollout := !t.Released.Equal(current)
+		if ofEarlierRollout && rollouts == 0 {
 			break
 		}
-		if isHere(t) {
-			versions = append(versions, t)
+		if !isHere(t) {
+			continue
 		}
+		if ofEarlierRollout {
+			current = t.Released
+			rollouts--
+		}
+		tags = append(tags, t)
 	}
-	return append(channels, versions...)
+	return tags
 }
 
-// comparePromotions puts the tag first that was promoted last.
-func comparePromotions(a, b Tag) int { return b.Promoted.Compare(a.Promoted) }
+func all(Tag) bool { return true }

@@ -10,7 +10,7 @@ import (
 )
 
 // parse reads tags, the oldest first, as NAME=IMAGE with flags after commas: "moved", "pinned", "away" for a tag that has
-// not arrived, and the number of the rollout that promoted it.
+// not arrived, the number of the rollout that promoted it, and "elsewhere" if that has not reached the group.
 func parse(text string) (tags []Tag, arrived func(Tag) bool) {
 	away := map[string]bool{}
 	for word := range strings.FieldsSeq(text) {
@@ -21,6 +21,9 @@ func parse(text string) (tags []Tag, arrived func(Tag) bool) {
 			if n, err := strconv.ParseInt(flag, 10, 64); err == nil {
 				t.Promoted = time.Unix(n, 0)
 			}
+		}
+		if !slices.Contains(flags, "elsewhere") {
+			t.Released = t.Promoted
 		}
 		away[t.Name] = slices.Contains(flags, "away")
 		tags = append(tags, t)
@@ -55,12 +58,13 @@ func TestMayGo(t *testing.T) {
 		{"a pinned image counts while it is new", 2, "1=A 2=B,pinned 3=C", "B C"},
 		{"channels", 1, "live=A,1 latest=B,2 live-arm64=C,3 v1=D,4 5=E 6=F", "A B C D F"},
 		{"a tag that nobody promoted is no channel", 1, "main=A,moved 1=B", "B"},
-		{"a version that has moved is a channel", 1, "v1=A,1,moved v2.0=B,2 v2.1=C,3", "A C"},
-		{"only the last version is live", 1, "v1=A,1 v2=B,2 3=C", "B C"},
-		{"all tags of its rollout are live", 1, "v1=A,1 v2=B,2 v2-arm=C,2 3=D", "B C D"},
-		{"a channel does not replace a version", 1, "v1=A,1 canary=B,2 3=C", "A B C"},
-		{"the next version is on its way", 1, "v1=A,1 2=B v3=C,2,away", "A B"},
-		{"an old version was promoted again", 1, "v1=A,3 v2=B,2 3=C", "A C"},
+		{"a version that has moved is a channel", 1, "v1=A,1,moved v2.0=B,2 v2.1=C,3 v2.2=D,4", "A C D"},
+		{"the last two versions", 1, "v1=A,1 v2=B,2 v3=C,3 4=D", "B C D"},
+		{"all tags of their rollouts", 1, "v1=A,1 v2=B,2 v2-arm=C,2 v3=D,3", "B C D"},
+		{"channels replace no version", 1, "v1=A,1 canary=B,2 test=C,3", "A B C"},
+		{"neither do versions for other groups", 1, "v1=A,1 v2=B,2,elsewhere v3=C,3,elsewhere", "A C"},
+		{"the next versions are on their way", 1, "v1=A,1 2=B v3=C,2,away v4=D,3,away", "A B"},
+		{"an old version was promoted again", 1, "v1=A,4 v2=B,2 v3=C,3", "A C"},
 		{"each version is promoted", 2, series("v1.#.0-rc1=#,#"), "20 21"},
 		{"each date is promoted", 2, series("release-202612#=#,#"), "20 21"},
 		{"each commit is promoted", 2, series("ab#f0c=#,#") + series("main-gab#f0c=#,#"), "20 21"},

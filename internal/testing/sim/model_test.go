@@ -40,7 +40,7 @@ type ref struct {
 	expired, forgotten bool
 	// version is the place of the tag among those of its repository; 0 if the model does not know it.
 	version int
-	// live is set for a channel, such as "live", and for the last promoted version of a repository.
+	// live is set for a channel, such as "live", and for the last two promoted versions of a repository.
 	live bool
 	// promoted is the place of a version among the promoted ones; 0 for all other tags.
 	promoted int

@@ -150,14 +150,20 @@ func (p pipeline) promoteAs(build, target *ref) (id string) {
 	return id
 }
 
-// makeLastVersion notes that a version becomes live in place of the one that was promoted before.
+// makeLastVersion notes that a version becomes live. The one before it stays for a rollback, and the others may go.
 func (p pipeline) makeLastVersion(version *ref) {
 	place := p.nextPlace()
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	previous := 0
+	for _, f := range p.refs {
+		if f.repo == p.repo && f != version {
+			previous = max(previous, f.promoted)
+		}
+	}
 	for _, f := range p.refs {
 		if f.repo == p.repo && f.promoted > 0 {
-			f.live = false
+			f.live = f.promoted == previous
 		}
 	}
 	version.live, version.promoted = true, place

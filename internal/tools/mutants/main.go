@@ -154,8 +154,8 @@ var mutants = []mutant{
 	{
 		guarantee: "what is live stays: forget the channels",
 		file:      "internal/rules/keep/keep.go",
-		old:       "return append(channels, versions...)",
-		broken:    "return versions",
+		old:       "if len(tags) == maxChannels {",
+		broken:    "if len(tags) == 0 {",
 		sim:       "TestKeepSparesLiveTags", simSays: "does no harm: ",
 	},
 	{

@@ -100,6 +100,7 @@ export const fixes = [
   ["at headquarters, run fanoutctl token create --group %s --site %s, and let the site join again with it; or undo the revocation with fanoutctl ca unrevoke site %s", "在总部运行 fanoutctl token create --group {0} --site {1}，让站点凭此令牌重新加入；或用 fanoutctl ca unrevoke site {2} 撤销吊销"],
   // what a group subscribes to, and what it gets from above
   ["add %s to subscribe.repositories in the Group document for %s, or, if the configuration of its agents sets it, change that and restart them", "在 {1} 的 Group 文档中把 {0} 加入 subscribe.repositories；若其 Agent 的配置文件设置了该项，则修改配置文件并重启 Agent"],
+  ["pin or promote the image, or raise subscribe.keep of %s; a site that has the tag serves it until newer ones have arrived", "固定或上线该镜像，或提高 {0} 的 subscribe.keep；已有该标签的站点会继续提供它，直到更新的镜像到达"],
   ["raise subscribe.keep in the Group document for %s, or, if the configuration of its agents sets it, change that and restart them", "在 {0} 的 Group 文档中提高 subscribe.keep；若其 Agent 的配置文件设置了该项，则修改配置文件并重启 Agent"],
   ["ask an administrator of %s to add it to the grants of %s: fanoutctl access apply", "请 {0} 的管理员把它加入 {1} 的授权：fanoutctl access apply"],
   ["check the agents of %s: one of them, or of a group above it, changed the record", "检查 {0} 的 Agent：其中某个 Agent 或更上级的 Agent 改动了该记录"],

@@ -576,9 +576,12 @@ type Lifecycle struct {
 	// promoted_at is when the last rollout of the tag started. It is set from feature level 9 on, and survives all later
 	// changes of the record. It is not signed, since older agents could not verify the lifecycle then. It only decides
 	// which published tags a group keeps beyond the newest ones.
-	PromotedAt    *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=promoted_at,json=promotedAt,proto3" json:"promoted_at,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PromotedAt *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=promoted_at,json=promotedAt,proto3" json:"promoted_at,omitempty"`
+	// promoted_for_all_at is promoted_at of the last rollout that has become the base. It applies to the groups that no
+	// release names. Otherwise it is like promoted_at.
+	PromotedForAllAt *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=promoted_for_all_at,json=promotedForAllAt,proto3" json:"promoted_for_all_at,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Lifecycle) Reset() {
@@ -656,6 +659,13 @@ func (x *Lifecycle) GetUrgentUntil() *timestamppb.Timestamp {
 func (x *Lifecycle) GetPromotedAt() *timestamppb.Timestamp {
 	if x != nil {
 		return x.PromotedAt
+	}
+	return nil
+}
+
+func (x *Lifecycle) GetPromotedForAllAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PromotedForAllAt
 	}
 	return nil
 }
@@ -8976,7 +8986,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"max_freeze\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\tmaxFreeze\x12/\n" +
 	"\x13removal_traceparent\x18\x10 \x01(\tR\x12removalTraceparent\x12:\n" +
 	"\tsignature\x18\x14 \x01(\v2\x1c.fanout.catalog.v1.SignatureR\tsignature\x12:\n" +
-	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\x88\x03\n" +
+	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\xd3\x03\n" +
 	"\tLifecycle\x129\n" +
 	"\n" +
 	"ordered_at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\x129\n" +
@@ -8988,7 +8998,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x03(\v2\x18.fanout.catalog.v1.IndexR\aindexes\x12=\n" +
 	"\furgent_until\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\vurgentUntil\x12;\n" +
 	"\vpromoted_at\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"promotedAt\";\n" +
+	"promotedAt\x12I\n" +
+	"\x13promoted_for_all_at\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\x10promotedForAllAt\";\n" +
 	"\x05Index\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1a\n" +
 	"\bchildren\x18\x02 \x03(\tR\bchildren\"d\n" +
@@ -9837,212 +9848,213 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	6,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
 	101, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
 	101, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
-	7,   // 14: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
-	10,  // 15: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
-	11,  // 16: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
-	10,  // 17: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
-	10,  // 18: fanout.catalog.v1.Partial.tags:type_name -> fanout.catalog.v1.TagFilter
-	15,  // 19: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 20: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
-	9,   // 21: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	97,  // 22: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
-	9,   // 23: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	23,  // 24: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	24,  // 25: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	102, // 26: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	20,  // 27: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
-	19,  // 28: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
-	20,  // 29: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
-	98,  // 30: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
-	21,  // 31: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
-	21,  // 32: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
-	10,  // 33: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
-	99,  // 34: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	15,  // 35: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	26,  // 36: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	12,  // 37: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	20,  // 38: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
-	101, // 39: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	28,  // 40: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	32,  // 41: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	33,  // 42: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	35,  // 43: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	36,  // 44: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	40,  // 45: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	41,  // 46: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	42,  // 47: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	43,  // 48: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	44,  // 49: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	45,  // 50: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	47,  // 51: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	48,  // 52: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	53,  // 53: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	54,  // 54: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	50,  // 55: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	52,  // 56: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	81,  // 57: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	82,  // 58: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	83,  // 59: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	91,  // 60: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	95,  // 61: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	96,  // 62: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	31,  // 63: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	104, // 64: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	29,  // 65: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	105, // 66: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	106, // 67: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	107, // 68: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	108, // 69: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	109, // 70: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	88,  // 71: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	90,  // 72: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	93,  // 73: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	51,  // 74: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	37,  // 75: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	110, // 76: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	111, // 77: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
-	22,  // 78: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
-	30,  // 79: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	4,   // 80: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	3,   // 81: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 82: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	101, // 83: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	101, // 84: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	34,  // 85: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	101, // 86: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	3,   // 87: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 88: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	7,   // 89: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	8,   // 90: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	15,  // 91: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 92: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	7,   // 93: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	15,  // 94: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	7,   // 95: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	15,  // 96: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	16,  // 97: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	17,  // 98: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	25,  // 99: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	3,   // 100: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	101, // 101: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	101, // 102: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	101, // 103: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	46,  // 104: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	101, // 105: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	4,   // 106: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	25,  // 107: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	8,   // 108: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	67,  // 109: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	66,  // 110: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	92,  // 111: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	71,  // 112: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	56,  // 113: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	4,   // 114: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	16,  // 115: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	25,  // 116: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	58,  // 117: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	57,  // 118: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	46,  // 119: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	49,  // 120: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	67,  // 121: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	87,  // 122: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	7,   // 123: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	8,   // 124: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	101, // 125: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	17,  // 126: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	15,  // 127: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	66,  // 128: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	92,  // 129: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	92,  // 130: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	38,  // 131: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	39,  // 132: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	112, // 133: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	113, // 134: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	89,  // 135: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	71,  // 136: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	87,  // 137: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	73,  // 138: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	114, // 139: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	13,  // 140: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	60,  // 141: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	102, // 142: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	61,  // 143: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	61,  // 144: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	64,  // 145: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	102, // 146: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	100, // 147: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	62,  // 148: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	63,  // 149: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	102, // 150: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	102, // 151: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	3,   // 152: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 153: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	102, // 154: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	68,  // 155: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	59,  // 156: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	74,  // 157: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	78,  // 158: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	101, // 159: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	101, // 160: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	80,  // 161: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	70,  // 162: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	72,  // 163: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	68,  // 164: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	3,   // 165: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 166: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	69,  // 167: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	1,   // 168: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	101, // 169: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	70,  // 170: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	101, // 171: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	101, // 172: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	75,  // 173: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	72,  // 174: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	101, // 175: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	101, // 176: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	102, // 177: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	76,  // 178: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	75,  // 179: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	101, // 180: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	102, // 181: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	102, // 182: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	101, // 183: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	77,  // 184: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	101, // 185: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	101, // 186: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	101, // 187: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	102, // 188: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	79,  // 189: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 190: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	101, // 191: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	101, // 192: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	101, // 193: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	2,   // 194: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	67,  // 195: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	85,  // 196: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	86,  // 197: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	102, // 198: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	84,  // 199: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 200: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	102, // 201: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	77,  // 202: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	101, // 203: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	87,  // 204: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	101, // 205: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	66,  // 206: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	66,  // 207: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	101, // 208: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	101, // 209: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	93,  // 210: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	101, // 211: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	94,  // 212: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	92,  // 213: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	92,  // 214: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	215, // [215:215] is the sub-list for method output_type
-	215, // [215:215] is the sub-list for method input_type
-	215, // [215:215] is the sub-list for extension type_name
-	215, // [215:215] is the sub-list for extension extendee
-	0,   // [0:215] is the sub-list for field type_name
+	101, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
+	7,   // 15: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
+	10,  // 16: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
+	11,  // 17: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
+	10,  // 18: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
+	10,  // 19: fanout.catalog.v1.Partial.tags:type_name -> fanout.catalog.v1.TagFilter
+	15,  // 20: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 21: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
+	9,   // 22: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
+	97,  // 23: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	9,   // 24: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
+	23,  // 25: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	24,  // 26: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	102, // 27: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	20,  // 28: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
+	19,  // 29: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
+	20,  // 30: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
+	98,  // 31: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
+	21,  // 32: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
+	21,  // 33: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
+	10,  // 34: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
+	99,  // 35: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	15,  // 36: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	26,  // 37: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	12,  // 38: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	20,  // 39: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
+	101, // 40: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	28,  // 41: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	32,  // 42: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	33,  // 43: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	35,  // 44: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	36,  // 45: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	40,  // 46: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	41,  // 47: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	42,  // 48: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	43,  // 49: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	44,  // 50: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	45,  // 51: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	47,  // 52: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	48,  // 53: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	53,  // 54: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	54,  // 55: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	50,  // 56: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	52,  // 57: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	81,  // 58: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	82,  // 59: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	83,  // 60: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	91,  // 61: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	95,  // 62: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	96,  // 63: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	31,  // 64: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	104, // 65: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	29,  // 66: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	105, // 67: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	106, // 68: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	107, // 69: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	108, // 70: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	109, // 71: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	88,  // 72: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	90,  // 73: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	93,  // 74: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	51,  // 75: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	37,  // 76: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
+	110, // 77: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	111, // 78: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	22,  // 79: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
+	30,  // 80: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	4,   // 81: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	3,   // 82: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 83: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	101, // 84: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	101, // 85: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	34,  // 86: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	101, // 87: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	3,   // 88: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 89: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	7,   // 90: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	8,   // 91: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	15,  // 92: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 93: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	7,   // 94: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	15,  // 95: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	7,   // 96: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	15,  // 97: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	16,  // 98: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	17,  // 99: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	25,  // 100: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	3,   // 101: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	101, // 102: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	101, // 103: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	101, // 104: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	46,  // 105: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	101, // 106: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	4,   // 107: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	25,  // 108: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	8,   // 109: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	67,  // 110: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	66,  // 111: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	92,  // 112: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	71,  // 113: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	56,  // 114: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	4,   // 115: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	16,  // 116: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	25,  // 117: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	58,  // 118: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	57,  // 119: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	46,  // 120: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	49,  // 121: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	67,  // 122: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	87,  // 123: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	7,   // 124: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	8,   // 125: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	101, // 126: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	17,  // 127: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	15,  // 128: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	66,  // 129: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	92,  // 130: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	92,  // 131: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	38,  // 132: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	39,  // 133: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	112, // 134: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	113, // 135: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	89,  // 136: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	71,  // 137: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	87,  // 138: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	73,  // 139: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	114, // 140: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	13,  // 141: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	60,  // 142: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	102, // 143: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	61,  // 144: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	61,  // 145: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	64,  // 146: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	102, // 147: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	100, // 148: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	62,  // 149: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	63,  // 150: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	102, // 151: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	102, // 152: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	3,   // 153: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 154: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	102, // 155: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	68,  // 156: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	59,  // 157: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	74,  // 158: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	78,  // 159: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	101, // 160: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	101, // 161: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	80,  // 162: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	70,  // 163: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	72,  // 164: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	68,  // 165: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	3,   // 166: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 167: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	69,  // 168: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	1,   // 169: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	101, // 170: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	70,  // 171: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	101, // 172: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	101, // 173: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	75,  // 174: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	72,  // 175: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	101, // 176: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	101, // 177: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	102, // 178: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	76,  // 179: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	75,  // 180: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	101, // 181: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	102, // 182: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	102, // 183: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	101, // 184: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	77,  // 185: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	101, // 186: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	101, // 187: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	101, // 188: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	102, // 189: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	79,  // 190: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 191: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	101, // 192: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	101, // 193: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	101, // 194: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	2,   // 195: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	67,  // 196: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	85,  // 197: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	86,  // 198: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	102, // 199: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	84,  // 200: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 201: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	102, // 202: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	77,  // 203: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	101, // 204: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	87,  // 205: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	101, // 206: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	66,  // 207: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	66,  // 208: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	101, // 209: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	101, // 210: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	93,  // 211: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	101, // 212: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	94,  // 213: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	92,  // 214: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	92,  // 215: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	216, // [216:216] is the sub-list for method output_type
+	216, // [216:216] is the sub-list for method input_type
+	216, // [216:216] is the sub-list for extension type_name
+	216, // [216:216] is the sub-list for extension extendee
+	0,   // [0:216] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }

@@ -241,7 +241,7 @@ func (w *Why) whyNotKept(group string, ref catalog.Ref) *treev1.Trouble {
 func notKept(group string) *treev1.Trouble {
 	return causes.New(causes.CauseNotKept,
 		group+" keeps only the newest tags of the repository, and this is not one of them",
-		"raise subscribe.keep in the Group document for "+group+", or, if the configuration of its agents sets it, change that and restart them")
+		"pin or promote the image, or raise subscribe.keep of "+group+"; a site that has the tag serves it until newer ones have arrived")
 }
 
 func setPending(h *adminv1.WhyHop, p *treev1.PendingRef) {
