@@ -115,7 +115,7 @@ func Of(record *catalogv1.Record, g Group, r Report) Verdict {
 	case p.GetReferrers(): // only new signatures wait to be published
 		v.Digest = v.Want
 		return is(states.Delivered, Listed)
-	case !silent && publishedSince(p, record):
+	case !silent && publishedSince(p, record, h.GetGroup()):
 		v.Pending, v.Received, v.Digest = nil, false, p.GetDigest()
 		return is(states.Waiting, NotReceived)
 	case p != nil:
@@ -155,9 +155,14 @@ func decidedAgain(p *treev1.PendingRef) bool {
 }
 
 // publishedSince reports whether a record has published the push that a site still reports as unpublished.
-func publishedSince(p *treev1.PendingRef, record *catalogv1.Record) bool {
-	return states.Of(p) == states.Unpublished && !p.GetUnread() && p.GetRevision() < record.GetRevision() &&
-		p.GetDigest() != "" && p.GetDigest() == catalog.TagDigest(record)
+func publishedSince(p *treev1.PendingRef, record *catalogv1.Record, group string) bool {
+	if states.Of(p) != states.Unpublished || p.GetUnread() || p.GetDigest() == "" {
+		return false
+	}
+	// The index of a long report names a ref by the newest revision that the site knows, which may be that of the push.
+	isCurrent := p.GetRevision() == record.GetRevision() && !catalog.Optional(record)
+	isEarlier := p.GetRevision() < record.GetRevision()
+	return (isCurrent || isEarlier) && p.GetDigest() == catalog.ShownBy(record, group)
 }
 
 // inGap reports whether a ref may be missing from the list of those that a site has still to deliver.

@@ -59,6 +59,8 @@ func TestOf(t *testing.T) {
 		{"frozen", nil, Group{}, nil, &pending{State: "held", Digest: other}, states.Held, Listed, sure, lacks},
 		{"a state of a newer agent", nil, Group{}, nil, &pending{State: "new"}, "new", Listed, sure, lacks},
 		{"new signatures", nil, Group{}, nil, &pending{State: "unpublished", Referrers: true}, states.Delivered, Listed, sure, shows},
+		{"published, but still in the index", nil, Group{}, nil, &pending{State: "unpublished", Revision: 7, Digest: wanted},
+			states.Waiting, NotReceived, sure, lacks},
 		{"unreadable", nil, Group{}, nil, &pending{State: "unpublished", Unread: true}, states.Unknown, Unread, unsure, lacks},
 
 		{"behind", nil, Group{}, &site{Revision: 6}, nil, states.Waiting, NotReceived, sure, lacks},
