@@ -75,12 +75,14 @@ func TestUnwantedImageLeavesTheLink(t *testing.T) {
 // pipeline pushes builds of shop/web.
 type pipeline struct {
 	main, commits bool // which tags a build gets
+	layers        int  // 0 means 2
 	builds        []string
 }
 
 // push pushes a build that takes the slow link some seconds. Each is a little larger than the one before it.
 func (p *pipeline) push(hq *site, seconds int) {
-	img := image(seconds*slowRate/2+len(p.builds), 2)
+	layers := max(p.layers, 2)
+	img := image(seconds*slowRate/layers+len(p.builds), layers)
 	if p.commits {
 		hq.push(fmt.Sprint("shop/web:g", len(p.builds)), img)
 	}
@@ -202,4 +204,51 @@ func TestDisplacedImageArrivesSigned(t *testing.T) {
 		city.shows("shop/web:2", second)
 		city.loses("shop/web:1", sigRef)
 	})
+}
+
+// A budget opens the link only at night, and builds come by day. The nights' work adds up to whole images.
+func TestLinkOpenOnlyAtNight(t *testing.T) { testLinkOpenOnlyAtNight(t, "direct") }
+
+func TestLinkOpenOnlyAtNight_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it runs 20 nights with three sites")
+	}
+	testLinkOpenOnlyAtNight(t, "province")
+}
+
+func testLinkOpenOnlyAtNight(t *testing.T, shape string) {
+	const takes = 30 // seconds for one build
+	for _, c := range []struct {
+		name                          string
+		tags                          pipeline
+		keep, perDay, night, arrivals int
+	}{
+		{"short nights, main", pipeline{main: true}, 0, 1, 21, 2},
+		{"short nights, main and all commits", pipeline{main: true, commits: true}, 0, 1, 21, 2},
+		{"short nights, main and kept commits", pipeline{main: true, commits: true}, 3, 1, 21, 2},
+		{"short nights, one kept commit", pipeline{commits: true}, 1, 1, 21, 2},
+		{"long nights, kept commits", pipeline{commits: true}, 3, 4, 42, 4},
+	} {
+		subtestInWorld(t, c.name, func(t *testing.T) {
+			hq, _, far := slowTree(t, shape, spec{fake: true, extra: fmt.Sprintf("subscribe: {keep: %d}\n", c.keep)})
+			p, shown := c.tags, []int{-1}
+			p.layers = 6
+			hq.stopLink("hq/p")
+			for range 4 {
+				for range c.perDay {
+					p.push(hq, takes)
+					time.Sleep(5 * time.Second)
+				}
+				hq.applyBudget(fmt.Sprintf("{groups: [hq/p], link: [{rate: %dkbps}]}", slowRate*8/1000))
+				time.Sleep(time.Duration(c.night) * time.Second)
+				hq.stopLink("hq/p")
+				shown = append(shown, p.at(far[0]))
+			}
+			if arrivals := len(slices.Compact(slices.Clone(shown))) - 1; arrivals < c.arrivals || !slices.IsSorted(shown) {
+				t.Errorf("the mornings had the builds %v, want a newer one on %d of them", shown[1:], c.arrivals)
+			}
+			hq.applyBudget("{groups: [hq/p], link: [{rate: 8000kbps}]}")
+			until(t, "the last build has arrived", func() bool { return p.at(far[0]) == len(p.builds)-1 })
+		})
+	}
 }

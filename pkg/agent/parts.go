@@ -135,7 +135,7 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 		Source: source.Chain{a.content, a.sites}, Queue: a.queue, MergeInput: a.history.MergeInput,
 		Has: a.content.HasAll, AskProgress: a.overview.ProgressOf, Heavy: a.content.Heavy, Underway: underway, Deltas: a.deltas,
 		RecheckSharing: a.sharing.Recheck, Counts: a.Counts, Events: a.Events, Tracer: a.spans(), Logger: a.Logger,
-		Disk: a.space, Window: a.sites.Window,
+		Disk: a.space, Window: a.sites.Window, Reorder: a.sites.Fetcher.Reorder,
 		Dates: &holds.Dates{
 			Config: a.Config, Env: a.env, Registry: a.registry, Content: a.content, Desired: a.desired, Refs: a.refs,
 			Due: queue.NewQueue(), Logger: a.Logger,

@@ -47,8 +47,10 @@ type Deliverer struct {
 	AskProgress func(ctx context.Context, ref catalog.Ref, site string) (progress string, delivered bool)
 	// RecheckSharing finds out again which members share the storage.
 	RecheckSharing func(context.Context)
-	Deltas         Deltas       // may be nil
-	Heavy          source.Heavy // bounds the large manifests in memory
+	// Reorder makes the transfers that wait for the link read their ranks again.
+	Reorder func()
+	Deltas  Deltas       // may be nil
+	Heavy   source.Heavy // bounds the large manifests in memory
 	// Window returns a blob from other sites that passes through a window of the spool. It may be nil.
 	Window   func(transfer.Request) source.Window
 	Disk     *space.Disk // may be nil
@@ -61,7 +63,8 @@ type Deliverer struct {
 	Logger *slog.Logger
 
 	sets       moveSets
-	unwritable atomic.Bool // the last upload found the registry read-only or down
+	reordered  atomic.Int64 // the second of the last Reorder
+	unwritable atomic.Bool  // the last upload found the registry read-only or down
 }
 
 // Deliver makes the registry show a record: first everything under it, then the tag. observed is the digest that the
@@ -72,7 +75,11 @@ func (dr *Deliverer) Deliver(ctx context.Context, wanted *catalogv1.Record, obse
 		m.d.inOrder = dr.Config.Registry.Type != "embedded" // that has no retention rules
 	}
 	return dr.Refs.WhileKept(ctx, wanted, false, func(ctx context.Context) error {
-		dr.Refs.Begin(m.ref, wanted.GetRevision(), observed)
+		if !dr.Refs.IsReplaced(m.ref) {
+			dr.Refs.Begin(m.ref, wanted.GetRevision(), observed)
+		} else if p := dr.Refs.Pending(m.ref); p != nil { // it stays pending for its newer record
+			dr.Refs.Begin(m.ref, p.GetRevision(), observed)
+		}
 		defer dr.keepReviewing(ctx, wanted)()
 		return dr.moveAlone(ctx, m, "")
 	})

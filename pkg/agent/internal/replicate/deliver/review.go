@@ -2,6 +2,7 @@ package deliver
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -22,8 +23,11 @@ func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record
 	ctx, cancel := context.WithCancel(ctx)
 	ref := catalog.RefOf(wanted)
 	var successor *delivery // only its manifests are gathered
-	stopRepeating := wait.Repeat(ctx, reviewEvery, func() {
+	review := func() {
 		dr.Refs.Displace(ref)
+		if dr.Refs.GoesFirst(ref) {
+			dr.reorder()
+		}
 		_, next := dr.Desired.Record(ref)
 		image := catalog.TagDigest(next)
 		if image == "" || image == catalog.TagDigest(wanted) {
@@ -37,10 +41,21 @@ func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record
 			successor = d
 		}
 		dr.Refs.Overtake(ref, successor.lacks())
-	})
+	}
+	if dr.Refs.IsReplaced(ref) {
+		review() // while the link is stopped, the attempt ends before the first interval
+	}
+	stopRepeating := wait.Repeat(ctx, reviewEvery, review)
 	return func() {
 		cancel()
 		stopRepeating()
+	}
+}
+
+// reorder calls Reorder at most once a second. A blob that waits for its turn does not notice that its image has advanced.
+func (dr *Deliverer) reorder() {
+	if now := time.Now().Unix(); dr.reordered.Swap(now) != now {
+		dr.Reorder()
 	}
 }
 
@@ -60,10 +75,7 @@ func (d *delivery) lacks() (n int64) {
 // although it is no longer kept, and clusters must be able to verify it then.
 func (dr *Deliverer) signsUnderway(ref catalog.Ref) bool {
 	signed := catalog.SignedDigest(ref.Tag)
-	if signed == "" {
-		return false
-	}
-	underway := map[string]bool{}
-	dr.Underway.AddDigests(ref.Repository, underway)
-	return underway[signed]
+	return signed != "" && slices.ContainsFunc(dr.Refs.ImagesUnderway(ref.Repository), func(image string) bool {
+		return image == signed || slices.Contains(dr.Refs.Children(image), signed)
+	})
 }

@@ -61,7 +61,7 @@ func (k *Keeper) handle(ctx context.Context, key queue.Key) (tag queue.Result, e
 	if repair > 0 {
 		why = queue.Prompted // a sweep only finds work, and what was lost would seem to be restored
 	}
-	if err = k.reconcileTag(ctx, ref, why); refs.WaitsFor(err, refs.TagEvents) {
+	if err = k.resumeOrReconcile(ctx, ref, why); refs.WaitsFor(err, refs.TagEvents) {
 		tag, err = k.conclude(key, err), nil
 	}
 	if k.Desired.Shadows(ref.Repository) {
@@ -77,6 +77,30 @@ func (k *Keeper) handle(ctx context.Context, key queue.Key) (tag queue.Result, e
 		k.Refs.Done(ref, record.GetRevision()) // an earlier attempt may have failed
 	}
 	return tag, k.Refs.Repaired(ref, repair)
+}
+
+// resumeOrReconcile continues a paused delivery whose image was replaced meanwhile, or else reconciles the tag.
+func (k *Keeper) resumeOrReconcile(ctx context.Context, ref catalog.Ref, why queue.Cause) (err error) {
+	if why == queue.Prompted {
+		defer func() { k.Refs.EndPause(ref, err) }()
+	}
+	paused := k.Refs.ToResume(ref)
+	if paused == nil {
+		return k.reconcileTag(ctx, ref, why)
+	}
+	if why != queue.Prompted { // a sweep delivers nothing
+		k.Queue.Add(queue.KeyOf(ref))
+		return nil
+	}
+	st, err := k.Refs.Stored(ref)
+	if err != nil {
+		return err
+	}
+	if err := k.Deliverer.Deliver(ctx, paused, st.Base); err != nil {
+		return err
+	}
+	k.queueSignatures(ref.Repository, st.Base)
+	return k.reconcileTag(ctx, ref, why)
 }
 
 // fetchAhead delivers content that the registry should have before a tag shows it. The registry may have refused the tag

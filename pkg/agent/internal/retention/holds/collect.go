@@ -91,6 +91,9 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 			}
 		}
 	}
+	for _, image := range c.Refs.ImagesUnderway(repo) { // a paused delivery may have an image that is no longer wanted
+		_ = c.Desired.Platforms.Walk(context.Background(), get, &registry.Descriptor{Digest: image}, add)
+	}
 	c.Underway(repo, keep)
 	return keep, nil
 }

@@ -31,14 +31,19 @@ func (t *Table) Rank(ref catalog.Ref) transfer.Rank {
 	priority, left := t.Priority(ref)
 	e := t.get(ref)
 	switch {
-	case e.running != nil && e.running.replaced.Load():
-		// It counts half, so that it goes before newer builds of its size. Otherwise their small layers could fill the link.
+	case e.running.goesFirst():
+		// It counts half, so that it goes before other builds of its size. If they shared the link, none might arrive.
 		return transfer.Rank{Priority: max(priority, e.running.priority), Left: (e.running.left.Load() + 1) / 2}
 	case e.earlier != 0 && priority < transferv1.Priority_PRIORITY_ROLLOUT:
 		return transfer.Rank{Priority: priority, Left: transfer.LastInClass}
 	}
 	return transfer.Rank{Priority: priority, Left: left}
 }
+
+// GoesFirst reports whether the delivery of a ref goes before other builds of its size.
+func (t *Table) GoesFirst(ref catalog.Ref) bool { return t.get(ref).running.goesFirst() }
+
+func (r *running) goesFirst() bool { return r != nil && (r.replaced.Load() || r.leads.Load()) }
 
 // Preference returns the priority that a record has at every site.
 func Preference(record *catalogv1.Record, now time.Time) transferv1.Priority {

@@ -61,7 +61,7 @@ func (t *Table) BeginAhead(ref catalog.Ref, revision uint64, shows, reason strin
 // SetBytesLeft sets how many bytes a delivery still has to fetch.
 func (t *Table) SetBytesLeft(ref catalog.Ref, n int64) {
 	if r := t.get(ref).running; r != nil {
-		r.left.Store(n)
+		r.setLeft(n)
 	}
 	t.apply(ref, amend, func(p *treev1.PendingRef) { p.BytesLeft = n })
 }

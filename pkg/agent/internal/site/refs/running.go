@@ -21,12 +21,17 @@ import (
 type running struct {
 	stop     context.CancelCauseFunc
 	record   *catalogv1.Record // when it began
+	wanted   *catalogv1.Record // what it delivers
 	priority transferv1.Priority
 	image    string // the digest that it fetches
 	ahead    bool   // the tag does not move
+	pausedAt int64  // what was left when it last paused, or 0
 
 	left     atomic.Int64 // the bytes that it still has to fetch; 0 before its first plan
 	replaced atomic.Bool  // it continues, although a newer image is wanted in its place
+	leads    atomic.Bool  // see chooseLead
+	advanced atomic.Bool  // some of its bytes have arrived
+	paused   atomic.Bool  // see paused.go
 }
 
 // WhileKept calls deliver for a record, with a context that Retain and the methods in this file can end. Then it
@@ -34,22 +39,29 @@ type running struct {
 func (t *Table) WhileKept(ctx context.Context, wanted *catalogv1.Record, ahead bool, deliver func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	ref, r := catalog.RefOf(wanted), &running{stop: stop, image: wanted.GetTarget().GetDigest(), ahead: ahead}
+	ref, r := catalog.RefOf(wanted), &running{stop: stop, wanted: wanted, image: wanted.GetTarget().GetDigest(), ahead: ahead}
 	r.record, _ = t.deps.Desired.Catalog().Get(ref)
 	r.priority, _ = t.Priority(ref)
-	t.edit(ref, func(e *entry) { e.running = r })
-	defer t.edit(ref, func(e *entry) {
-		if e.running == r {
-			e.running = nil
-		}
+	var resumes bool
+	t.edit(ref, func(e *entry) {
+		resumes = r.inherit(e.running)
+		e.running = r
 	})
 	// An earlier change has found no delivery to end.
 	record, _ := t.deps.Desired.Catalog().Get(ref)
-	if record.GetRevision() > wanted.GetRevision() || catalog.Optional(record) || !t.deps.Desired.Keeps(ref) {
-		return causes.ErrChanged
+	outdated := record.GetRevision() > wanted.GetRevision() || catalog.Optional(record) || !t.deps.Desired.Keeps(ref)
+	err := causes.ErrChanged
+	if resumes || !outdated {
+		r.replaced.Store(outdated)
+		err = deliver(ctx)
 	}
-	err := deliver(ctx)
-	if r.replaced.Load() {
+	t.edit(ref, func(e *entry) {
+		r.paused.Store(ctx.Err() == nil && r.pausesFor(err))
+		if e.running == r && !r.paused.Load() {
+			e.running = nil
+		}
+	})
+	if r.replaced.Load() && !r.paused.Load() {
 		t.deps.Queue.Add(queue.KeyOf(ref)) // its tag may have to go again
 	}
 	if !errors.Is(context.Cause(ctx), causes.ErrUnkept) {
@@ -70,11 +82,7 @@ func (t *Table) WhilePutting(ref catalog.Ref, put func() error) error {
 func (t *Table) IsRunning(ref catalog.Ref) bool { return t.get(ref).running != nil }
 
 // Unkeep ends the delivery of a ref whose image must not arrive, if there is one.
-func (t *Table) Unkeep(ref catalog.Ref) {
-	if r := t.get(ref).running; r != nil {
-		r.stop(causes.ErrUnkept)
-	}
-}
+func (t *Table) Unkeep(ref catalog.Ref) { t.edit(ref, (*entry).endDelivery) }
 
 // Interrupt makes the delivery of a ref begin again, whether it is running or waits for a permit.
 func (t *Table) Interrupt(ref catalog.Ref) {
@@ -83,7 +91,15 @@ func (t *Table) Interrupt(ref catalog.Ref) {
 }
 
 func (e *entry) interrupt() {
-	if e.running != nil && !e.putting {
+	if !e.putting {
+		e.endDelivery()
+	}
+}
+
+func (e *entry) endDelivery() {
+	if e.running.isPaused() {
+		e.running = nil
+	} else if e.running != nil {
 		e.running.stop(causes.ErrUnkept)
 	}
 }
@@ -124,6 +140,7 @@ func (t *Table) Displace(ref catalog.Ref) {
 	}
 	if view.Keeps(ref) {
 		t.demoteIfPassed(ref, r)
+		t.chooseLead(ref, r)
 		return
 	}
 	record, _ := view.Record(ref)
@@ -158,6 +175,24 @@ func (t *Table) hasRival(ref catalog.Ref, r *running) bool {
 		}
 	}
 	return false
+}
+
+// chooseLead notes whether a push lacks the least among several of its repository. Of two that lack the same, the newer leads.
+func (t *Table) chooseLead(ref catalog.Ref, r *running) {
+	if r.priority != transferv1.Priority_PRIORITY_PUSH {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	others := t.competitors(ref, r)
+	leads := len(others) > 0 && t.deliveries[ref] == r && t.entries[ref].earlier == 0
+	for name, other := range others {
+		sooner := cmp.Or(cmp.Compare(other.left.Load(), r.left.Load()), catalog.CompareAge(other.record, r.record)) < 0
+		if sooner && other.priority == r.priority && t.entries[name].earlier == 0 {
+			leads = false
+		}
+	}
+	r.leads.Store(leads)
 }
 
 // competitors returns the deliveries that fetch other releases for the repository of one. The caller holds Table.mu.
