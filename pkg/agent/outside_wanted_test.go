@@ -252,3 +252,38 @@ func testLinkOpenOnlyAtNight(t *testing.T, shape string) {
 		})
 	}
 }
+
+// A data set was promoted by mistake, and its rollout was aborted. The rollout of the correction does not wait for it.
+func TestCorrectionOfAnAbortedRollout(t *testing.T) {
+	const build, live = "prod/web:1", "prod/web:live"
+	for name, as := range map[string]string{"channel": live, "own tag": build} {
+		subtestInWorld(t, name, func(t *testing.T) {
+			hq, near, far := slowTree(t, "province", spec{})
+			hq.stage()
+			promote := func(size int) (startedRollout, string) {
+				digest := hq.push(build, image(size, 1))
+				return hq.promote(build+"@"+digest, strings.TrimPrefix(as, "prod/web:"), everywhere), digest
+			}
+			first, good := promote(1 << 10)
+			first.in("succeeded", 1)
+			mistake, _ := promote(300 * slowRate)
+			time.Sleep(15 * time.Second)
+			mistake.steer("abort")
+			time.Sleep(10 * time.Second)
+
+			began := time.Now()
+			correction, fix := promote(20 << 10)
+			correction.in("succeeded", 1)
+			far[0].shows(as, fix)
+			if took := time.Since(began); took > 30*time.Second {
+				t.Errorf("the correction took %v", took)
+			}
+			time.Sleep(70 * time.Second) // a flight lingers for those who have followed it
+			if n := sum("fanout_transfer_active_flights", near...); n > 0 {
+				t.Errorf("%v blobs still use the link", n)
+			}
+			correction.steer("rollback")
+			far[0].shows(as, good)
+		})
+	}
+}

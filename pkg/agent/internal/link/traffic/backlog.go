@@ -75,7 +75,7 @@ func (b *Backlog) recount() (classes []class, pending int) {
 		pending++
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
 		raw, _ := snap.Get(ref)
-		content := catalog.Content(raw)
+		content := b.Desired.Needed(raw)
 		if s := p.GetState(); len(content) == 0 || s != refs.Waiting && s != refs.Delivering && s != refs.Failed {
 			continue
 		}

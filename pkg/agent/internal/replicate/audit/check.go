@@ -185,7 +185,7 @@ func (c *checker) check(ctx context.Context, rec *catalogv1.Record, tagsOnly boo
 // checkAhead checks the content of a record that its tag does not show here yet.
 func (c *checker) checkAhead(ctx context.Context, record, rec *catalogv1.Record) ([]local.Defect, error) {
 	l := &defects{ref: catalog.RefOf(record), note: "; it should be here ahead of a release"}
-	for _, t := range catalog.Content(record) {
+	for _, t := range c.site.Desired.Needed(record) {
 		if d := t.Descriptor.GetDigest(); d == catalog.TagDigest(rec) || d == catalog.ExpiredBase(record) {
 			continue
 		}

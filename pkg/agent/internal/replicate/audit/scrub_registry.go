@@ -74,7 +74,7 @@ func (x *Auditor) addContent(ctx context.Context, w *window, repository string) 
 	}
 	for rec := range snap.Repository(repository) {
 		if !catalog.Tombstone(rec) && !x.Desired.MayLack(x.Config.Site, rec) && x.Desired.KeepsIn(snap, catalog.RefOf(rec)) {
-			for _, t := range catalog.Content(rec) {
+			for _, t := range x.Desired.Needed(rec) {
 				repo := rec.GetRepository()
 				if st, _ := x.Refs.Stored(catalog.RefOf(rec)); st.Base != t.Descriptor.GetDigest() {
 					repo = x.Registry.LocationOf(repo, t.Descriptor.GetDigest())

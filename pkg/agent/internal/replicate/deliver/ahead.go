@@ -16,7 +16,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
-// FetchAhead makes this registry hold all content of a pin, or of a record that has releases. If it
+// FetchAhead makes this registry hold the needed content of a pin, or of a record that has releases. If it
 // is here already, that costs only a read of the store.
 func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 	record, _ := dr.Desired.Record(ref)
@@ -34,7 +34,7 @@ func (dr *Deliverer) FetchAhead(ctx context.Context, ref catalog.Ref) error {
 		return dr.holdPin(ctx, record)
 	}
 	var refused error // an image that has no location must not delay those that are released
-	for _, t := range catalog.Content(record) {
+	for _, t := range dr.Desired.Needed(record) {
 		if err := dr.fetchTarget(ctx, ref, record, t); errors.As(err, new(*causes.PrivateError)) {
 			refused = err
 		} else if err != nil {

@@ -152,6 +152,32 @@ func HoldsContent(record *catalogv1.Record) bool {
 	return len(record.GetReleases()) > 0 || catalog.IsPin(record)
 }
 
+// Needed returns the content of a record that this site must have. Below headquarters, that leaves out the image of a
+// rollout that a later one has followed before it reached this group: a correction must not wait for the mistake. The image is
+// needed again if the group is to show it after all, or if the later rollout goes back.
+func (v *View) Needed(record *catalogv1.Record) []catalog.Target {
+	content := catalog.Content(record)
+	if v.config.Headquarters() {
+		return content
+	}
+	coming := map[string]bool{} // the images of the last rollout, and of the staged pushes since
+	for _, r := range slices.Backward(record.GetReleases()) {
+		coming[r.GetTarget().GetDigest()] = true
+		if r.GetRollout() != "" && r.GetTarget() != nil {
+			break
+		}
+	}
+	return slices.DeleteFunc(content, func(t catalog.Target) bool {
+		digest := t.Descriptor.GetDigest()
+		return !coming[digest] && !v.Released(record, digest)
+	})
+}
+
+// Needs reports whether an image is among those that Needed returns.
+func (v *View) Needs(record *catalogv1.Record, digest string) bool {
+	return slices.ContainsFunc(v.Needed(record), func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest })
+}
+
 // HasContent reports whether a digest is a target of a record, for any group.
 func HasContent(rec *catalogv1.Record, digest string) bool {
 	return slices.ContainsFunc(catalog.Content(rec), func(t catalog.Target) bool { return t.Descriptor.GetDigest() == digest })
