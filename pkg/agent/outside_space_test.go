@@ -158,6 +158,116 @@ func TestSpace_DeliveriesAtOnce(t *testing.T) {
 	})
 }
 
+// The disk has room for the layer in the spool and in the registry, but not for a second upload of it.
+func TestSpace_SharedLayerIsUploadedOnce(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city, _ := startSmallCity(t, "")
+		hq.linkTo(city).Shape(10*world.Mbit, time.Millisecond)
+		img, refs := image(7*mib, 1), []string{"shop/web:1", "shop/web:main", "shop/pay:1"}
+		for _, ref := range refs {
+			hq.push(ref, img)
+		}
+		for _, ref := range refs {
+			city.shows(ref, img.Manifest.Digest)
+		}
+	})
+}
+
+// A slow image with two tags has claimed most of an empty disk.
+func TestSpace_ClaimGivesWay(t *testing.T) {
+	for name, c := range map[string]struct {
+		slow, fix int
+		urgent    bool
+	}{
+		"urgent":       {10 * mib, 9 * mib, true},
+		"smaller":      {17 * mib, 3 * mib / 2, false},
+		"in the spool": {8 * mib, 11 * mib, true},
+	} {
+		subtestInWorld(t, name, func(t *testing.T) {
+			hq, city, d := startSmallCity(t, "")
+			link := hq.linkTo(city)
+			link.Shape(4*world.Mbit, time.Millisecond)
+			carried, slow := meter(t, link), image(c.slow, 1)
+			hq.push("shop/model:1", slow)
+			hq.push("shop/model:main", slow)
+			until(t, "a part has arrived", func() bool { return link.Forward.Bytes() > 2*mib })
+			fix := hq.push("shop/web:fix", image(c.fix, 1))
+			_, err := hq.publishes(&adminv1.PublishRequest{Ref: "shop/web:fix", Urgent: c.urgent})
+			must(t, err)
+			city.shows("shop/web:fix", fix)
+			hq.doesNotFit("shop/model:1", "")
+			d.keptReserve(t)
+
+			d.resize(2 * smallDiskSize)
+			link.Shape(100*world.Mbit, time.Millisecond)
+			city.shows("shop/model:1", slow.Manifest.Digest)
+			if throughWindow := 2*c.slow >= smallDiskSize; throughWindow {
+				carried(int64(c.slow+c.fix), mib)
+			}
+		})
+	}
+}
+
+// The second image fits when the first has replaced its predecessor, so nobody is asked to act.
+func TestSpace_WaitsBehindAClaim(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city, _ := startSmallCity(t, "subscribe: {keep: 1}\n")
+		hq.deliverReleases("shop/web:1", "shop/pay:1")
+		hq.linkTo(city).Shape(world.Mbit, time.Millisecond)
+		hq.push("shop/web:2", image(releaseSize, 1))
+		time.Sleep(2 * time.Second)
+		second := hq.push("shop/pay:2", image(releaseSize, 1))
+		hq.where("shop/pay:2", "c", inState("delivering", "other images are fetched first"))
+		city.shows("shop/pay:2", second)
+	})
+}
+
+func TestSpace_HeldForRollbacks(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, city, _ := startSmallCity(t, "subscribe: {keep: 1}\n")
+		hq.stage()
+		var digest string
+		for i := range 4 {
+			ref := fmt.Sprint("prod/web:1.", i)
+			digest = hq.push(ref, image(releaseSize, 1))
+			hq.promote(ref+"@"+digest, "live", everywhere)
+			time.Sleep(90 * time.Second)
+		}
+		hq.whySays("prod/web:live", "c", "MiB more", "lower holds.duration at headquarters")
+		hq.stop()
+		hq.settings += "holds: {duration: 1m}\n"
+		hq.start()
+		time.Sleep(5 * time.Minute) // the longest pause between two attempts
+		hq.whySays("prod/web:live", "c", "its content is there", "rollout retry")
+		city.intact("prod/web", digest)
+	})
+}
+
+// An agent without a reserve has filled the disk with a part of an image that is still wanted, and will never fit.
+func TestSpace_UploadInTheReserve(t *testing.T) {
+	for name, free := range map[string]int64{"full": -mib / 2, "almost full": 64 << 10} {
+		subtestInWorld(t, name, func(t *testing.T) {
+			d := &smallDisk{size: smallDiskSize}
+			sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "c", group: "hq/c", edit: d.mount, supervised: true})
+			hq, city := sites["hq-a"], sites["c"]
+			link := hq.linkTo(city)
+			link.Shape(4*world.Mbit, time.Millisecond)
+			hq.push("shop/model:1", image(12*mib, 1))
+			until(t, "most has arrived", func() bool { return link.Forward.Bytes() > 9*mib })
+			city.stop()
+			time.Sleep(time.Minute)
+			used, _ := d.measure()
+			d.resize(used + free)
+			carried := meter(t, link)
+			city.start()
+			time.Sleep(2 * time.Minute)
+			hq.doesNotFit("shop/model:1", "")
+			city.shows("shop/web:1", hq.push("shop/web:1", image(releaseSize, 1)))
+			carried(releaseSize, mib)
+		})
+	}
+}
+
 // What the registry has of an unfinished upload is not needed a second time, and goes when nobody wants it.
 func TestSpace_UnfinishedUpload(t *testing.T) {
 	for _, then := range []string{"continued", "purged"} {

@@ -53,7 +53,7 @@ export const fixes = [
   ["run fanoutctl doctor at %s, and follow its advice on holds", "在 {0} 运行 fanoutctl doctor，并按其关于 holds 的建议处理"],
   ["run fanoutctl verify %s --deep --repair", "运行 fanoutctl verify {0} --deep --repair"],
   ["run fanoutctl verify --deep --repair", "运行 fanoutctl verify --deep --repair"],
-  ["lower subscribe.keep of %s, unpublish other images, or enlarge the disk of %s", "调低 {0} 的 subscribe.keep、取消发布其他镜像，或扩容 {1} 的磁盘"],
+  ["lower subscribe.keep of %s, unpublish other images, lower holds.duration at headquarters to free images held for rollbacks, or enlarge the disk of %s", "调低 {0} 的 subscribe.keep、取消发布其他镜像、在总部调低 holds.duration 以释放为回滚保留的镜像，或扩容 {1} 的磁盘"],
   ["free space on the disk of %s", "在 {0} 的磁盘上释放空间"],
   ["%s, which has %s left", "{0}（剩余 {1}）"],
   ["renew the certificate of %s", "更新 {0} 的证书"],

@@ -1,21 +1,25 @@
 package deliver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
 // A delivery fetches content only if the registry may accept it, and if it has a permit.
@@ -58,27 +62,45 @@ func (d *delivery) checkWritable(ctx context.Context) error {
 	return nil
 }
 
-// spoolBusy is the wait of an image that fits on the disk once the copies of other blobs have left the spool.
-var spoolBusy = &refs.Wait{For: queue.Timeout, After: queue.FetchBackoffMax, Reason: noPermit.Reason}
+var (
+	// diskBusy is the wait of an image that would fit on the disk without the blobs that are on their way.
+	diskBusy = &refs.Wait{For: queue.Timeout, After: queue.FetchBackoffMax, Reason: noPermit.Reason}
+	// claimRevoked is longer, so that the image for which the claim was revoked tries first.
+	claimRevoked = &refs.Wait{For: queue.Timeout, After: time.Minute, Reason: noPermit.Reason}
+)
+
+func isFetch(s reconcile.Step) bool { return s.Kind == reconcile.FetchBlob }
+
+// claimRank is the Rank of the delivery's space.Claim.
+func (d *delivery) claimRank() transfer.Rank {
+	rank := d.site.Refs.Rank(d.ref)
+	rank.Left = cmp.Or(rank.Left, d.bytesLeft.Load())
+	return rank
+}
 
 // claimSpace reserves the disk space for the blobs that a plan fetches. Of the refs that don't fit, only the smallest
 // keeps trying.
-func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan) (release func(), err error) {
+func (d *delivery) claimSpace(ctx context.Context, plan reconcile.Plan, revoke func()) (release func(), err error) {
 	dr, missing, bytes := d.site, map[string]int64{}, int64(0)
 	for _, s := range slices.Concat(plan.Stages...) {
-		if s.Kind == reconcile.FetchBlob {
-			missing[s.Digest] = max(d.blobSizes[s.Digest]-d.uploaded(s.Digest), 0)
-			bytes += missing[s.Digest]
+		if !isFetch(s) {
+			continue
 		}
+		size := d.blobSizes[s.Digest]
+		if d.continuesUpload(s.Digest) {
+			size = max(size-d.uploaded(s.Digest), 0)
+		}
+		missing[s.Digest] = size
+		bytes += size
 	}
-	release, err = dr.Disk.Claim(ctx, dr.Store.Name(d.repo), missing)
+	release, err = dr.Disk.Claim(ctx, &space.Claim{Repo: dr.Store.Name(d.repo), Missing: missing, Rank: d.claimRank, Revoke: revoke})
 	noRoom, full := errors.AsType[*causes.NoRoomError](err)
 	switch {
 	case err == nil:
 		dr.Refs.Fits(d.ref)
 		return release, nil
 	case full && noRoom.InTransit:
-		return nil, spoolBusy
+		return nil, diskBusy
 	case !full || d.worker != d.ref:
 		return nil, err
 	}

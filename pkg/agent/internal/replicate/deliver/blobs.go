@@ -101,8 +101,16 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 	default:
 		_, err = up.open(ctx) // so that bytes arrive while the upload is being opened
 	}
+	from := s.From
+	if err == nil && len(from) == 0 && d.site.Registry.Embedded != nil {
+		var done func()
+		if done, err = up.awaitTurn(ctx); err == nil {
+			defer done()
+			from, err = d.site.Store.BlobRepositories(s.Digest) // another delivery may have put it since the plan
+		}
+	}
 	if err == nil {
-		mounted, err = d.site.Registry.PushBlob(ctx, d.repo, s.Digest, up, s.From...)
+		mounted, err = d.site.Registry.PushBlob(ctx, d.repo, s.Digest, up, from...)
 	}
 	if large := new(source.TooLargeError); errors.As(err, &large) {
 		up.close(ctx, err)
@@ -113,7 +121,10 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 		return err
 	}
 	d.site.Disk.Progress(s.Digest, 0)
-	if !mounted {
+	if isFetch(s) {
+		up.arrived.upTo(req.Size)
+	}
+	if isFetch(s) || !mounted {
 		defer d.unheld.Add(req.Size)
 	} else if !d.again {
 		d.site.Counts.Saved.WithLabelValues(telemetry.SavedMounted).Add(float64(req.Size))
@@ -146,6 +157,26 @@ func (u *upload) open(ctx context.Context) (_ source.Blob, err error) {
 		u.blob, err = d.site.Source.Open(ctx, u.req, func() error { return d.acquire(u.req.Size) })
 	}
 	return u.blob, err
+}
+
+// awaitTurn waits until no other delivery uploads the blob. Each upload takes its own space on the disk, and a blob is
+// claimed only once. Meanwhile it counts the bytes that arrive, and fails if their transfer does.
+func (u *upload) awaitTurn(ctx context.Context) (done func(), err error) {
+	ctx, stop := context.WithCancelCause(ctx)
+	var counting sync.WaitGroup
+	defer counting.Wait()
+	defer stop(nil)
+	counting.Go(func() {
+		for off := int64(0); off < u.req.Size; {
+			n, err := u.Wait(ctx, off)
+			if err != nil {
+				stop(err)
+				return
+			}
+			off += n
+		}
+	})
+	return u.arrived.d.site.uploads.Lock(ctx, u.req.Digest)
 }
 
 // close closes the blob if it was opened, and returns how many bytes each sender gave and a delta saved.

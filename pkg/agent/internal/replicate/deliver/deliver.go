@@ -12,6 +12,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/holds"
@@ -64,6 +65,7 @@ type Deliverer struct {
 
 	sets       moveSets
 	reordered  atomic.Int64 // the second of the last Reorder
+	uploads    wait.Locks   // by digest: see awaitTurn
 	unwritable atomic.Bool  // the last upload found the registry read-only or down
 }
 

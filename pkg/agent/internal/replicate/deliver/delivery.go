@@ -154,8 +154,10 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	}
 	d.bytesLeft.Store(plan.BytesToFetch)
 	d.updateSaving(plan)
+	claimed, revoke := context.WithCancel(ctx)
+	defer revoke()
 	if d.reportLeft(); plan.BytesToFetch > 0 {
-		release, err := d.claimSpace(ctx, plan)
+		release, err := d.claimSpace(ctx, plan, revoke)
 		if err != nil {
 			return err
 		}
@@ -172,7 +174,14 @@ func (d *delivery) runPlan(ctx context.Context) error {
 		})()
 	}
 	for _, stage := range plan.Stages {
-		if err := d.runStage(ctx, stage); err != nil {
+		stageCtx := ctx
+		if slices.ContainsFunc(stage, isFetch) {
+			stageCtx = claimed
+		}
+		if err := d.runStage(stageCtx, stage); err != nil {
+			if stageCtx.Err() != nil && ctx.Err() == nil {
+				return claimRevoked
+			}
 			d.noteRefusal(plan.BytesToFetch, err)
 			return err
 		}

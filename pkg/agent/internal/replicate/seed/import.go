@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -140,7 +141,7 @@ func (im *session) claimSpace(ctx context.Context, ref catalog.Ref, repo string,
 			missing[b.GetDigest()] = b.GetSize()
 		}
 	}
-	return im.Space.Claim(ctx, store.Name(repo), missing)
+	return im.Space.Claim(ctx, &space.Claim{Repo: store.Name(repo), Missing: missing})
 }
 
 // putEarlier puts the blobs of an earlier image of a tag, if the disk has that one in place of the current one. They are

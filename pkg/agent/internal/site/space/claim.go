@@ -1,35 +1,52 @@
 package space
 
-import "context"
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// Claim is the space for some blobs in a repository of the embedded registry.
+type Claim struct {
+	Repo    string
+	Missing map[string]int64 // the bytes that the registry lacks of each digest
+	// Rank returns the current place of the blobs on the link. Revoke must stop their uploads, and must not block. A claim
+	// without these two is never revoked, and revokes no other.
+	Rank   func() transfer.Rank
+	Revoke func()
+}
 
 // claimedBlob is a blob on its way into the registry. Images that share it claim its space once.
 type claimedBlob struct {
-	claims    int
-	unwritten int64
+	claims             int
+	granted, unwritten int64
 }
 
-// Claim reserves space for blobs in a repository of the embedded registry, until the caller calls release. missing has the
-// bytes that the registry lacks of each digest. If they can't be made to fit, the error is a *causes.NoRoomError.
-func (d *Disk) Claim(ctx context.Context, repo string, missing map[string]int64) (release func(), err error) {
+// Claim reserves space until the caller calls release, or the claim is revoked. If the blobs can't be made to fit, the
+// error is a *causes.NoRoomError.
+func (d *Disk) Claim(ctx context.Context, c *Claim) (release func(), err error) {
 	if d == nil || d.Registry == nil {
 		return func() {}, nil
 	}
-	if err := d.makeRoom(ctx, func() int64 { return d.tryClaim(repo, missing) }); err != nil {
+	if err := d.makeRoom(ctx, c, func() int64 { return d.tryClaim(c) }); err != nil {
 		return nil, err
 	}
 	return func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		d.releaseLocked(repo, missing)
+		d.releaseLocked(c)
 	}, nil
 }
 
 // tryClaim makes a claim if it fits. Otherwise it returns how many bytes are missing.
-func (d *Disk) tryClaim(repo string, missing map[string]int64) (lack int64) {
+func (d *Disk) tryClaim(c *Claim) (lack int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var added int64
-	for digest, bytes := range missing {
+	for digest, bytes := range c.Missing {
 		if d.blobs[digest] == nil {
 			added = min(added+min(bytes, unlimited), unlimited)
 		}
@@ -38,12 +55,12 @@ func (d *Disk) tryClaim(repo string, missing map[string]int64) (lack int64) {
 		return lack
 	}
 	if d.blobs == nil {
-		d.blobs, d.repos = map[string]*claimedBlob{}, map[string]int{}
+		d.blobs, d.claims = map[string]*claimedBlob{}, map[*Claim]bool{}
 	}
-	d.repos[repo]++
-	for digest, bytes := range missing {
+	d.claims[c] = true
+	for digest, bytes := range c.Missing {
 		if d.blobs[digest] == nil {
-			d.blobs[digest] = &claimedBlob{unwritten: bytes}
+			d.blobs[digest] = &claimedBlob{granted: bytes, unwritten: bytes}
 			d.claimed.Add(bytes)
 		}
 		d.blobs[digest].claims++
@@ -51,12 +68,12 @@ func (d *Disk) tryClaim(repo string, missing map[string]int64) (lack int64) {
 	return 0
 }
 
-func (d *Disk) releaseLocked(repo string, missing map[string]int64) {
-	d.repos[repo]--
-	if d.repos[repo] == 0 {
-		delete(d.repos, repo)
+func (d *Disk) releaseLocked(c *Claim) {
+	if !d.claims[c] {
+		return
 	}
-	for digest := range missing {
+	delete(d.claims, c)
+	for digest := range c.Missing {
 		b := d.blobs[digest]
 		b.claims--
 		if b.claims == 0 {
@@ -66,6 +83,68 @@ func (d *Disk) releaseLocked(repo string, missing map[string]int64) {
 	}
 }
 
+// revokeLocked revokes the claims that include a blob.
+func (d *Disk) revokeLocked(digest string) {
+	for c := range d.claims {
+		if _, includes := c.Missing[digest]; includes && c.Revoke != nil {
+			c.Revoke()
+			d.releaseLocked(c)
+		}
+	}
+}
+
+func (d *Disk) allClaims() []*Claim {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.Collect(maps.Keys(d.claims))
+}
+
+// outranks reports whether a claim may take the space of another. Images of about the same size don't stop each other.
+func (c *Claim) outranks(other *Claim) bool {
+	if c.Rank == nil || other.Rank == nil {
+		return false
+	}
+	own, theirs := c.Rank(), other.Rank()
+	return own.Priority > theirs.Priority || own.Priority == theirs.Priority && own.Left < theirs.Left/2
+}
+
+// preempt revokes claims that c outranks until some bytes are free, and reports whether it has revoked any. It revokes none
+// if all of them and the busy bytes of the spool would be too little.
+func (d *Disk) preempt(c *Claim, bytes, busy int64) bool {
+	lower := map[*Claim]bool{}
+	for _, other := range d.allClaims() { // Rank takes other locks
+		lower[other] = c.outranks(other)
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	needed := map[string]int64{}
+	maps.Copy(needed, c.Missing)
+	for other := range d.claims {
+		if !lower[other] {
+			maps.Copy(needed, other.Missing)
+		}
+	}
+	var victims []string
+	var unwritten int64
+	for digest, b := range d.blobs {
+		if needed[digest] == 0 && b.unwritten > 0 {
+			victims = append(victims, digest)
+			unwritten += b.unwritten
+		}
+	}
+	if unwritten == 0 || unwritten+busy < bytes {
+		return false
+	}
+	slices.SortFunc(victims, func(a, b string) int { return cmp.Compare(d.blobs[b].unwritten, d.blobs[a].unwritten) })
+	goal := d.claimed.Load() - bytes
+	for _, digest := range victims {
+		if d.claimed.Load() > goal {
+			d.revokeLocked(digest)
+		}
+	}
+	return true
+}
+
 // Progress notes how many bytes of a claimed blob are still to be written. The others show in the free space.
 func (d *Disk) Progress(digest string, unwritten int64) {
 	if d == nil {
@@ -73,16 +152,26 @@ func (d *Disk) Progress(digest string, unwritten int64) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if b := d.blobs[digest]; b != nil {
-		d.claimed.Add(unwritten - b.unwritten)
-		b.unwritten = unwritten
+	b := d.blobs[digest]
+	if b == nil {
+		return
+	}
+	d.claimed.Add(unwritten - b.unwritten)
+	b.unwritten = unwritten
+	if unwritten > b.granted { // the registry has lost the upload that was to be continued
+		b.granted = unwritten
+		if d.lack(0) > 0 {
+			d.revokeLocked(digest)
+		}
 	}
 }
 
-// isUploading reports whether an upload in the registry may belong to a delivery.
+// isUploading reports whether an upload in the registry may belong to a delivery. One that only waits to be continued does
+// not count while most of the reserve is taken.
 func (d *Disk) isUploading(repo, id string) bool {
-	d.mu.Lock()
-	running := d.repos[repo] > 0
-	d.mu.Unlock()
-	return running || d.Resumable(repo, id)
+	if slices.ContainsFunc(d.allClaims(), func(c *Claim) bool { return c.Repo == repo }) {
+		return true
+	}
+	room, reserve := d.measure(d.Config.Registry.Data)
+	return room >= -reserve/2 && d.Resumable(repo, id)
 }

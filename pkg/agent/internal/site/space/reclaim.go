@@ -23,25 +23,25 @@ const (
 	collectShare = 10
 )
 
-// makeRoom frees space until try succeeds. try returns how many bytes it lacks.
-func (d *Disk) makeRoom(ctx context.Context, try func() (lack int64)) error {
+// makeRoom frees space for a claim until try succeeds. try returns how many bytes it lacks.
+func (d *Disk) makeRoom(ctx context.Context, c *Claim, try func() (lack int64)) error {
 	if try() <= 0 {
 		return nil
 	}
-	hopeful, err := d.reclaimFor(ctx, try, false)
+	hopeful, err := d.reclaimFor(ctx, c, try, false)
 	if err == nil || !hopeful {
 		return err
 	}
 	if err := wait.For(ctx, shortGrace+time.Second); err != nil {
 		return err
 	}
-	_, err = d.reclaimFor(ctx, try, true)
+	_, err = d.reclaimFor(ctx, c, try, true)
 	return err
 }
 
 // reclaimFor is one round of makeRoom. hopeful means that enough will be free after the grace period. waited means that this
 // has passed, so that the remaining garbage is still in use.
-func (d *Disk) reclaimFor(ctx context.Context, try func() int64, waited bool) (hopeful bool, err error) {
+func (d *Disk) reclaimFor(ctx context.Context, c *Claim, try func() int64, waited bool) (hopeful bool, err error) {
 	if err := d.reclaiming.Lock(ctx); err != nil {
 		return false, err
 	}
@@ -57,7 +57,14 @@ func (d *Disk) reclaimFor(ctx context.Context, try func() int64, waited bool) (h
 		r.Garbage = 0
 	}
 	s, missing := choose(lack, idle, r)
-	if missing > busy {
+	if missing > 0 && d.preempt(c, missing, busy) {
+		if lack = try(); lack <= 0 {
+			return false, nil
+		}
+		s, missing = choose(lack, idle, r)
+	}
+	// An image that arrives may replace another. So only its arrival shows whether a person has to act.
+	if missing > busy+d.claimed.Load() {
 		return false, &causes.NoRoomError{Lacks: missing - busy}
 	} else if missing > 0 {
 		return false, &causes.NoRoomError{Lacks: missing, InTransit: true}

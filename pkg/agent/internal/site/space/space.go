@@ -3,7 +3,8 @@
 // Each disk has a reserve. The rest is for the embedded registry and the spool. A delivery claims the bytes that it will
 // add to the registry before it fetches the first one, so deliveries that run at once can't overbook the disk. The
 // spool gets what nobody has claimed. It may always use a quarter of the reserve, so that a claimed image can pass
-// through it in windows. If a claim does not fit, reclaim.go frees space.
+// through it in windows. If a claim does not fit, reclaim.go frees space. If that is too little, it revokes claims
+// of a lower rank. Their deliveries stop, and claim again later.
 //
 // Nothing here is durable. A claim ends with its attempt, and each decision measures the disk again.
 package space
@@ -59,8 +60,8 @@ type Disk struct {
 
 	mu      sync.Mutex
 	blobs   map[string]*claimedBlob // by digest
-	repos   map[string]int          // the number of claims in each repository
-	claimed atomic.Int64            // the unwritten bytes of blobs. The spool reads it under its own lock.
+	claims  map[*Claim]bool
+	claimed atomic.Int64 // the unwritten bytes of blobs. The spool reads it under its own lock.
 
 	reclaiming  wait.Lock // guards the rest
 	reclaimable registry.Reclaimable
@@ -128,7 +129,7 @@ func (d *Disk) Check(bytes int64) error {
 // their claims, so they are only stopped if other programs have taken that space since.
 func (d *Disk) Admit(ctx context.Context, bytes int64, own bool) error {
 	if !own {
-		return d.makeRoom(ctx, func() int64 { return d.lack(min(bytes, unlimited)) })
+		return d.makeRoom(ctx, &Claim{}, func() int64 { return d.lack(min(bytes, unlimited)) })
 	}
 	if room, reserve := d.measure(d.Config.Registry.Data); bytes > ownBlob && bytes > room+reserve/2 {
 		return &causes.NoRoomError{Lacks: bytes - room}

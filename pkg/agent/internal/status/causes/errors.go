@@ -179,7 +179,7 @@ func (e *DiskFullError) Unwrap() error { return e.Err }
 // NoRoomError means that content was not put into the embedded registry, because it would take the agent's reserve.
 type NoRoomError struct {
 	Lacks     int64 // bytes
-	InTransit bool  // it fits once other blobs have left the spool
+	InTransit bool  // it would fit without the blobs that are on their way
 }
 
 func (e *NoRoomError) Error() string {

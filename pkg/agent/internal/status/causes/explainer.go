@@ -144,7 +144,7 @@ func (x *Explainer) fixOf(c Cause, err error) string {
 		return fix
 	}
 	if c.Name == "image-does-not-fit" && !x.Config.Headquarters() {
-		return "lower subscribe.keep of {group}, unpublish other images, or enlarge the disk of {storage}"
+		return "lower subscribe.keep of {group}, unpublish other images, lower holds.duration at headquarters to free images held for rollbacks, or enlarge the disk of {storage}"
 	}
 	if c.Name == CauseNoAccount && x.Config.Registry.Type == registry.TypeHarbor {
 		return "as an administrator of Harbor, run at {site}: {setup}"
