@@ -85,11 +85,11 @@ func (s *site) importSeed(disk seedDisk) map[seedv1.ImportSeedResponse_Kind][]st
 }
 
 // stopLink gives a group a budget of zero, as soon as headquarters can.
-func (s *site) stopLink(group string) {
+func (s *site) stopLink(groups ...string) {
 	s.t.Helper()
 	eventually(s.t, "the budget is set", func() error {
 		_, err := s.admin.SetBudgets(s.t.Context(), &adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{
-			{Name: "seed", Groups: []string{group}, Link: []*catalogv1.RatePeriod{{Days: 0x7f, To: 1440}}}}})
+			{Name: "seed", Groups: groups, Link: []*catalogv1.RatePeriod{{Days: 0x7f, To: 1440}}}}})
 		return err
 	})
 	time.Sleep(5 * time.Second)

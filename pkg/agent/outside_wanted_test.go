@@ -233,7 +233,8 @@ func testLinkOpenOnlyAtNight(t *testing.T, shape string) {
 			hq, _, far := slowTree(t, shape, spec{fake: true, extra: fmt.Sprintf("subscribe: {keep: %d}\n", c.keep)})
 			p, shown := c.tags, []int{-1}
 			p.layers = 6
-			hq.stopLink("hq/p")
+			// These stops name no end. Without one of its own, a city could miss a night of seconds between two probes.
+			hq.stopLink("hq/p", "hq/p/c")
 			for range 4 {
 				for range c.perDay {
 					p.push(hq, takes)
@@ -241,7 +242,7 @@ func testLinkOpenOnlyAtNight(t *testing.T, shape string) {
 				}
 				hq.applyBudget(fmt.Sprintf("{groups: [hq/p], link: [{rate: %dkbps}]}", slowRate*8/1000))
 				time.Sleep(time.Duration(c.night) * time.Second)
-				hq.stopLink("hq/p")
+				hq.stopLink("hq/p", "hq/p/c")
 				shown = append(shown, p.at(far[0]))
 			}
 			if arrivals := len(slices.Compact(slices.Clone(shown))) - 1; arrivals < c.arrivals || !slices.IsSorted(shown) {
