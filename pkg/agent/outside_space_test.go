@@ -158,17 +158,22 @@ func TestSpace_DeliveriesAtOnce(t *testing.T) {
 	})
 }
 
-// The disk has room for the layer in the spool and in the registry, but not for a second upload of it.
+// A layer takes space once in the spool and once in the registry, however many refs wait for it.
 func TestSpace_SharedLayerIsUploadedOnce(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
-		hq, city, _ := startSmallCity(t, "")
+		hq, city, d := startSmallCity(t, "")
 		hq.linkTo(city).Shape(10*world.Mbit, time.Millisecond)
-		img, refs := image(7*mib, 1), []string{"shop/web:1", "shop/web:main", "shop/pay:1"}
+		img, refs := image(releaseSize, 1), []string{"shop/web:1", "shop/web:main", "shop/pay:1"}
 		for _, ref := range refs {
 			hq.push(ref, img)
 		}
 		for _, ref := range refs {
 			city.shows(ref, img.Manifest.Digest)
+		}
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		if d.peak > 2*releaseSize+mib {
+			t.Errorf("%d bytes were used for a layer of %d", d.peak, releaseSize)
 		}
 	})
 }
