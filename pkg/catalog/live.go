@@ -18,9 +18,9 @@ import (
 // liveLevel is the feature level from which a record remembers its promotion, and a group fetches its live images.
 const liveLevel = 9
 
-// PromotedAt returns when the last rollout of a tag started; zero if there was none. For a record from before feature
+// promotedAt returns when the last rollout of a tag started; zero if there was none. For a record from before feature
 // level 9 it is an estimate.
-func PromotedAt(rec *catalogv1.Record) time.Time {
+func promotedAt(rec *catalogv1.Record) time.Time {
 	switch at := rec.GetLifecycle().GetPromotedAt(); {
 	case at != nil:
 		return at.AsTime()
@@ -32,28 +32,28 @@ func PromotedAt(rec *catalogv1.Record) time.Time {
 	return time.Time{}
 }
 
-// promotedForAllAt is PromotedAt for the rollouts that have become the base.
+// promotedForAllAt is promotedAt for the rollouts that have become the base.
 func promotedForAllAt(rec *catalogv1.Record) time.Time {
 	switch l := rec.GetLifecycle(); {
 	case l.GetPromotedForAllAt() != nil:
 		return l.PromotedForAllAt.AsTime()
 	case l.GetPromotedAt() == nil && countRollouts(rec.GetReleases()) == 0:
-		return PromotedAt(rec) // the estimate
+		return promotedAt(rec) // the estimate
 	}
 	return time.Time{}
 }
 
-// releasedAt is PromotedAt for the rollouts that have reached a group, and were not rolled back.
+// releasedAt is promotedAt for the rollouts that have reached a group, and were not rolled back.
 func releasedAt(rec *catalogv1.Record, group string) time.Time {
 	if releaseOf(rec, group).GetRollout() != "" {
-		return PromotedAt(rec)
+		return promotedAt(rec)
 	}
 	return promotedForAllAt(rec)
 }
 
 // onlyPromoted returns the records that have had a rollout. The others don't decide what is live.
 func onlyPromoted(records []*catalogv1.Record) []*catalogv1.Record {
-	return slices.DeleteFunc(slices.Clone(records), func(rec *catalogv1.Record) bool { return PromotedAt(rec).IsZero() })
+	return slices.DeleteFunc(slices.Clone(records), func(rec *catalogv1.Record) bool { return promotedAt(rec).IsZero() })
 }
 
 // notePromotion makes a record the last promoted one of its repository, even if the clock has gone back.
@@ -64,7 +64,7 @@ func (e *edit) notePromotion(rec *catalogv1.Record) {
 	at := e.m.clock
 	before := &Snapshot{state: e.m.state}
 	for other := range before.Repository(rec.Repository) {
-		if earlier := PromotedAt(other); !earlier.Before(at) {
+		if earlier := promotedAt(other); !earlier.Before(at) {
 			at = earlier.Add(time.Nanosecond)
 		}
 	}
@@ -74,22 +74,22 @@ func (e *edit) notePromotion(rec *catalogv1.Record) {
 // notePromotionForAll notes that the layer of a rollout has become the base of a record.
 func (e *edit) notePromotionForAll(rec *catalogv1.Record) {
 	if e.m.level >= liveLevel {
-		setPromotion(rec, PromotedAt(rec), PromotedAt(rec))
+		setPromotion(rec, promotedAt(rec), promotedAt(rec))
 	}
 }
 
 // keepPromotion lets a changed record remember its promotion. So a channel stays one after a signature or a push.
 func (e *edit) keepPromotion(held, rec *catalogv1.Record) {
-	forgotten := rec.GetLifecycle().GetPromotedAt() == nil && !PromotedAt(held).IsZero()
+	forgotten := rec.GetLifecycle().GetPromotedAt() == nil && !promotedAt(held).IsZero()
 	if e.m.level >= liveLevel && forgotten {
-		setPromotion(rec, PromotedAt(held), promotedForAllAt(held))
+		setPromotion(rec, promotedAt(held), promotedForAllAt(held))
 	}
 }
 
 // marksRelease reports whether only a layer says that a tag was promoted for its groups. It must stay then, even if the
 // base has the same image, as in a repository that is not staged.
 func (e *edit) marksRelease(rec *catalogv1.Record, l *layer) bool {
-	return e.m.level >= liveLevel && l.Rollout != "" && promotedForAllAt(rec).Before(PromotedAt(rec))
+	return e.m.level >= liveLevel && l.Rollout != "" && promotedForAllAt(rec).Before(promotedAt(rec))
 }
 
 func setPromotion(rec *catalogv1.Record, at, forAll time.Time) {
@@ -112,7 +112,7 @@ func (n *Newest) SparedSince(repo string, revision uint64) map[string]bool {
 	for rec := range n.snap.Repository(repo) {
 		if rec.Revision <= revision {
 			unchanged = append(unchanged, rec)
-		} else if !PromotedAt(rec).IsZero() {
+		} else if !promotedAt(rec).IsZero() {
 			return nil // it may have been live instead of another
 		}
 	}
@@ -138,7 +138,7 @@ func (n *Newest) tagsAmong(records []*catalogv1.Record, selects func(string) boo
 	for i, rec := range shown {
 		image := ShownBy(rec, n.group)
 		tags[i] = keep.Tag{
-			Name: rec.Tag, Image: image, Promoted: PromotedAt(rec), Released: releasedAt(rec, n.group),
+			Name: rec.Tag, Image: image, Promoted: promotedAt(rec), Released: releasedAt(rec, n.group),
 			Moved: len(knownDigests(rec)) > 1, Pinned: hasPin(rec, shortDigest(image), pinned),
 		}
 	}

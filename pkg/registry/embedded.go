@@ -167,12 +167,12 @@ func (e *Embedded) Collect(ctx context.Context) (Collection, error) {
 type ReclaimOptions struct {
 	// Grace replaces a longer EmbeddedConfig.Grace. It should be several seconds at least.
 	Grace time.Duration
-	// PreviousUntil ends EmbeddedConfig.KeepPrevious for the images that tags have left until then.
+	// PreviousUntil frees the previous images of tags that moved at or before this time, despite EmbeddedConfig.KeepPrevious.
 	PreviousUntil time.Time
 	// Uploading, if set, reports whether the caller will continue an upload.
 	Uploading func(repo, id string) bool
-	// OnlyTags ignores EmbeddedConfig.Keep, and the errors of EmbeddedConfig.Forget.
-	OnlyTags bool
+	// IgnoreKeep ignores EmbeddedConfig.Keep, and the errors of EmbeddedConfig.Forget.
+	IgnoreKeep bool
 }
 
 // Reclaim removes the uploads that nobody continues, and collects garbage now, unless EmbeddedConfig.Collect is 0. It spares
@@ -183,8 +183,10 @@ func (e *Embedded) Reclaim(ctx context.Context, o ReclaimOptions) error {
 
 // Reclaimable says how many bytes Reclaim could free.
 type Reclaimable struct {
-	// Garbage only waits for its grace period. Tagged is kept only by expendable tags.
-	Garbage, Tagged int64
+	// Garbage is the size of the content that only its grace period protects.
+	Garbage int64
+	// Expendable is the size of the content that only expendable tags protect.
+	Expendable int64
 	// Previous is kept by the previous images of tags. The key is the ReclaimOptions.PreviousUntil that frees it.
 	Previous map[time.Time]int64
 }

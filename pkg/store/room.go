@@ -48,8 +48,8 @@ func (sp *Spool) footprintLocked() Footprint {
 	return f
 }
 
-// Shrink evicts idle blobs of at least some bytes if it can, and whatever else the disk has no room for. Complete blobs
-// go before unfinished ones.
+// Shrink evicts idle blobs until it has freed the given bytes and the spool fits on its disk, or none is left. Complete
+// blobs go before unfinished ones.
 func (sp *Spool) Shrink(bytes int64) {
 	sp.mu.Lock()
 	var trash []dropped

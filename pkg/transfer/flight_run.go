@@ -55,7 +55,7 @@ type flight struct {
 	ending  bool      // the flight will fail; a new caller starts another one after it
 	reqs    []Request // distinct requests of the holders; never empty
 	counts  map[Request]int
-	asked   Rank // the best with which another site has waited for it lately
+	asked   Rank // the highest priority with which another site has waited lately; Left is LastInClass
 	askedAt time.Time
 	awaited []Rank // of the requests with which other sites wait now
 

@@ -431,6 +431,7 @@ const zh = [
   ["subscribe.tags is set, but the agent of %s is too old for it, so the group may get all tags; upgrade that agent", "已设置 subscribe.tags，但 {0} 的 Agent 版本过旧，该分组可能收到所有标签；请升级该 Agent"],
   ["subscribe.tags does not select it", "subscribe.tags 未选中此标签"],
   ["newer tags are kept", "只保留更新的标签"],
+  ["nothing has replaced it here", "本站点还没有可替代它的镜像"],
   ["set here before fanout was installed", "在安装 fanout 之前已在本站点设置"],
   ["the catalog has a newer version", "镜像目录中有更新的版本"],
   ["the registry was wiped or restored, and has a version that was never published", "镜像仓库曾被清空或恢复，其中的版本从未发布"],

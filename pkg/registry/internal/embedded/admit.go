@@ -55,13 +55,14 @@ type admittedBody struct {
 }
 
 func (b *admittedBody) check() error {
-	switch {
-	case b.refusal != nil, b.granted > 0, b.left == 0:
-	case b.left < 0:
-		b.granted, b.refusal = admitStep, b.ask(admitStep)
-	default:
-		b.granted, b.refusal = admitStep, b.ask(b.left)
+	if b.refusal != nil || b.granted > 0 || b.left == 0 {
+		return b.refusal
 	}
+	need := b.left
+	if need < 0 { // the length is unknown
+		need = admitStep
+	}
+	b.granted, b.refusal = admitStep, b.ask(need)
 	return b.refusal
 }
 

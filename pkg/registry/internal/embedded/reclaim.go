@@ -15,7 +15,7 @@ type ReclaimOptions struct {
 	Grace         time.Duration
 	PreviousUntil time.Time
 	Uploading     func(repo, id string) bool
-	OnlyTags      bool
+	IgnoreKeep    bool
 }
 
 // hurried returns a collector that follows some options, and spares the unfinished pushes of clients.
@@ -24,14 +24,14 @@ func (c *collector) hurried(o ReclaimOptions) *collector {
 	h.grace, h.previousUntil = min(c.grace, o.Grace), o.PreviousUntil
 	h.keep = func(repo string) (map[string]bool, error) {
 		keep := c.pushes.in(repo)
-		if c.keep == nil || o.OnlyTags {
+		if c.keep == nil || o.IgnoreKeep {
 			return keep, nil
 		}
 		needed, err := c.keep(repo)
 		maps.Copy(keep, needed)
 		return keep, err
 	}
-	if o.OnlyTags && c.forget != nil {
+	if o.IgnoreKeep && c.forget != nil {
 		h.forget = func(repo string, digests ...string) error {
 			_ = c.forget(repo, digests...) // on a full disk it can't be stored
 			return nil
@@ -63,8 +63,8 @@ func (e *Registry) Reclaim(ctx context.Context, o ReclaimOptions) error {
 
 // Reclaimable says how many bytes Reclaim could free. registry.Reclaimable describes the fields.
 type Reclaimable struct {
-	Garbage, Tagged int64
-	Previous        map[time.Time]int64
+	Garbage, Expendable int64
+	Previous            map[time.Time]int64
 }
 
 // Reclaimable measures what could be removed. expendable selects the tags that the caller is willing to delete.
@@ -96,7 +96,7 @@ func (e *Registry) Reclaimable(ctx context.Context, o ReclaimOptions,
 		case !shown.IsZero():
 			sum.Previous[shown] += blob.Size()
 		case s.tagged[digest]:
-			sum.Tagged += blob.Size()
+			sum.Expendable += blob.Size()
 		default:
 			sum.Garbage += blob.Size()
 		}

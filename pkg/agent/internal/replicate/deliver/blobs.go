@@ -92,12 +92,12 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 		describeBlob(span, req, mounted, opened, sent)
 	}()
 	switch {
-	case len(s.From) > 0:
+	case len(s.From) > 0: // try a mount first, and fetch nothing yet
 	case d.continuesUpload(s.Digest):
 		if err := d.acquire(req.Size); err != nil {
 			return err
 		}
-		err = &source.TooLargeError{Err: store.ErrSpoolFull, Window: d.site.Window(req)}
+		err = &source.TooLargeError{Err: store.ErrSpoolFull, Window: d.site.Window(req)} // selects passBlob below
 	default:
 		_, err = up.open(ctx) // so that bytes arrive while the upload is being opened
 	}

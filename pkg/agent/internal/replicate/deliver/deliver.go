@@ -96,10 +96,6 @@ func (dr *Deliverer) Remove(ctx context.Context, wanted *catalogv1.Record, obser
 // which can be fetched again.
 func (dr *Deliverer) Trim(ctx context.Context, wanted *catalogv1.Record) error {
 	ref := catalog.RefOf(wanted)
-	if dr.signsUnderway(ref) {
-		dr.Queue.Later(queue.KeyOf(ref), signatureAgain)
-		return nil
-	}
 	if err := dr.deleteTag(ctx, ref); err != nil {
 		return err
 	}

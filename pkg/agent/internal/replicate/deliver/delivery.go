@@ -156,7 +156,8 @@ func (d *delivery) runPlan(ctx context.Context) error {
 	d.updateSaving(plan)
 	claimed, revoke := context.WithCancel(ctx)
 	defer revoke()
-	if d.reportLeft(); plan.BytesToFetch > 0 {
+	d.reportLeft()
+	if plan.BytesToFetch > 0 {
 		release, err := d.claimSpace(ctx, plan, revoke)
 		if err != nil {
 			return err

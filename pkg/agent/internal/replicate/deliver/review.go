@@ -14,9 +14,6 @@ import (
 // reviewEvery is how often a delivery asks whether it is still worth the link.
 const reviewEvery = time.Second
 
-// signatureAgain is the time between two checks of a signature that stays for an image that is on its way.
-const signatureAgain = time.Minute
-
 // keepReviewing lets the table review the delivery of a record regularly, until stop is called. If the tag has moved on,
 // it finds out how much the new image lacks.
 func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record) (stop func()) {
@@ -24,7 +21,7 @@ func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record
 	ref := catalog.RefOf(wanted)
 	var successor *delivery // only its manifests are gathered
 	review := func() {
-		dr.Refs.Displace(ref)
+		dr.Refs.ReviewKept(ref)
 		if dr.Refs.GoesFirst(ref) {
 			dr.reorder()
 		}
@@ -40,7 +37,7 @@ func (dr *Deliverer) keepReviewing(ctx context.Context, wanted *catalogv1.Record
 			}
 			successor = d
 		}
-		dr.Refs.Overtake(ref, successor.lacks())
+		dr.Refs.ReviewMoved(ref, successor.lacks())
 	}
 	if dr.Refs.IsReplaced(ref) {
 		review() // while the link is stopped, the attempt ends before the first interval
@@ -71,9 +68,9 @@ func (d *delivery) lacks() (n int64) {
 	return n
 }
 
-// signsUnderway reports whether a ref is the signature of an image that is being delivered. That image may get its tag
+// SignsUnderway reports whether a ref is the signature of an image that is being delivered. That image may get its tag
 // although it is no longer kept, and clusters must be able to verify it then.
-func (dr *Deliverer) signsUnderway(ref catalog.Ref) bool {
+func (dr *Deliverer) SignsUnderway(ref catalog.Ref) bool {
 	signed := catalog.SignedDigest(ref.Tag)
 	return signed != "" && slices.ContainsFunc(dr.Refs.ImagesUnderway(ref.Repository), func(image string) bool {
 		return image == signed || slices.Contains(dr.Refs.Children(image), signed)

@@ -215,7 +215,7 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
 				continue
 			}
 			if ref := catalog.RefOf(record); !f.Desired.KeepsIn(snap, ref) {
-				f.Refs.Displace(ref)
+				f.Refs.ReviewKept(ref)
 			}
 			if snap.EpochOf(record) != "" {
 				f.offer(snap, record)

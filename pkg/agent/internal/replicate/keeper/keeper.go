@@ -71,6 +71,7 @@ type Deliverer interface {
 	FetchAhead(context.Context, catalog.Ref) error
 	HoldContent(context.Context, *catalogv1.Record) error
 	SignsHeld(*catalogv1.Record) (bool, error)
+	SignsUnderway(catalog.Ref) bool
 }
 
 // Publisher changes the catalog. *publish.Publisher implements it.

@@ -81,7 +81,7 @@ func (k *Keeper) trim(ctx context.Context, f *facts) error {
 	if err != nil {
 		return err
 	}
-	if needed {
+	if needed || k.Deliverer.SignsUnderway(f.ref) {
 		k.Queue.Later(f.key, trimAgain)
 		return nil
 	}

@@ -127,7 +127,7 @@ func (im *session) putImage(ctx context.Context, n need, t catalog.Target) error
 	return err
 }
 
-// claimSpace reserves space for those of some blobs that the registry lacks and the disk has.
+// claimSpace reserves space in the registry for the blobs that it lacks and that the seed contains.
 func (im *session) claimSpace(ctx context.Context, ref catalog.Ref, repo string, blobs []*catalogv1.Descriptor) (func(), error) {
 	if im.Registry.Embedded == nil {
 		return func() {}, nil

@@ -65,7 +65,8 @@ func groupsUnder(snap *catalog.Snapshot, next *catalogv1.GroupConfigs) map[strin
 		if g.Own != nil {
 			s := groupconfig.Subscription(groupconfig.Resolve(g.Own, next, g.Path))
 			g.Demand = &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: s.Repositories, Exclude: s.Exclude}}}
-			live := g.KeepRule == nil || g.KeepRule.Live // only its rule would show that the group is older
+			// A group without a rule does not report whether it keeps live images. Assume that it does.
+			live := g.KeepRule == nil || g.KeepRule.Live
 			if g.Keep, g.KeepRule = s.Keep, nil; s.Keep > 0 || s.Tags != nil {
 				g.KeepRule = &catalogv1.KeepRule{Tags: s.Tags, Live: live}
 			}

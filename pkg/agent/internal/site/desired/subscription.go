@@ -96,7 +96,7 @@ func (v *View) change(snap *catalog.Snapshot) keepChange {
 	}
 	return keepChange{
 		group: group, central: groupconfig.ByHeadquarters(wanted, snap.Settings()),
-		before: v.keptIn(snap), after: snap.Newest(keep).For(group).Under(rule),
+		before: v.keptSet(snap), after: snap.Newest(keep).For(group).Under(rule),
 	}
 }
 

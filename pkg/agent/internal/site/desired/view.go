@@ -85,18 +85,18 @@ func (v *View) KeepsIn(snap *catalog.Snapshot, ref catalog.Ref) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.keptOf != snap {
-		v.keptOf, v.kept = snap, v.keptIn(snap)
+		v.keptOf, v.kept = snap, v.keptSet(snap)
 	}
 	return v.kept.Has(ref)
 }
 
-func (v *View) keptIn(snap *catalog.Snapshot) *catalog.Newest {
+func (v *View) keptSet(snap *catalog.Snapshot) *catalog.Newest {
 	return snap.Newest(snap.Keep()).For(v.config.Group).Under(snap.KeepRule())
 }
 
 // Tags returns the tags of a repository among which subscribe.keep chooses for this group.
 func (v *View) Tags(snap *catalog.Snapshot, repo string) *keep.Repository {
-	return v.tags.get(snap, repo, func(*catalog.Snapshot, string) *keep.Repository { return v.keptIn(snap).Tags(repo) })
+	return v.tags.get(snap, repo, func(*catalog.Snapshot, string) *keep.Repository { return v.keptSet(snap).Tags(repo) })
 }
 
 // SubscribedAt reports whether a group subscribes to a repository, and may read it, as far as this site knows.

@@ -78,7 +78,7 @@ func (t *Table) WhilePutting(ref catalog.Ref, put func() error) error {
 	return put()
 }
 
-// IsRunning reports whether a ref is being delivered. It need not be pending: see Displace.
+// IsRunning reports whether a ref is being delivered. It need not be pending: see ReviewKept.
 func (t *Table) IsRunning(ref catalog.Ref) bool { return t.get(ref).running != nil }
 
 // Unkeep ends the delivery of a ref whose image must not arrive, if there is one.
@@ -123,17 +123,18 @@ func (t *Table) supersedes(record *catalogv1.Record, r *running) bool {
 	}.Interrupts()
 }
 
-// Overtake decides about the delivery of a ref whose tag has moved on to an image that lacks some bytes.
-func (t *Table) Overtake(ref catalog.Ref, lacks int64) {
+// ReviewMoved ends the delivery of a ref whose tag has moved, if the new image has fewer bytes left to fetch. lacks is
+// that number.
+func (t *Table) ReviewMoved(ref catalog.Ref, lacks int64) {
 	if r := t.get(ref).running; r != nil {
 		t.replace(ref, r, reconcile.Successor{Sooner: lacks < r.left.Load()})
 	}
 }
 
-// Displace decides about the delivery of a ref when newer tags may have taken its place. Of the images that the group no
+// ReviewKept ends or demotes the delivery of a ref if newer tags have taken its place. Of the images that the group no
 // longer keeps, one in each repository may continue, and gets its tag. Otherwise nothing would arrive while builds come
 // faster than the link carries them.
-func (t *Table) Displace(ref catalog.Ref) {
+func (t *Table) ReviewKept(ref catalog.Ref) {
 	view, r := t.deps.Desired, t.get(ref).running
 	if r == nil {
 		return
@@ -168,9 +169,11 @@ func (t *Table) hasRival(ref catalog.Ref, r *running) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, other := range t.competitors(ref, r) {
-		newness := catalog.CompareAge(r.record, other.record)
-		sooner := cmp.Or(cmp.Compare(other.left.Load(), r.left.Load()), newness) < 0
-		if sooner && (newness > 0 || other.replaced.Load()) {
+		age := catalog.CompareAge(other.record, r.record)
+		isNewer, isOlder := age < 0, age > 0
+		theirs, ours := other.left.Load(), r.left.Load()
+		arrivesFirst := theirs < ours || (theirs == ours && isOlder)
+		if arrivesFirst && (isNewer || other.replaced.Load()) {
 			return true
 		}
 	}

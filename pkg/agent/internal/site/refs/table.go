@@ -54,7 +54,8 @@ type Deps struct {
 	Report  wait.Notifier // set when the site has something new to report
 	Env     *env.Env      // may be nil
 
-	Embedded, Headquarters bool // what kind of registry the site has
+	Embedded     bool // the registry is embedded
+	Headquarters bool // the site belongs to headquarters
 }
 
 // Table has one entry for each ref. It is safe for concurrent use.

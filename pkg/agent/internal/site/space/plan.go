@@ -21,9 +21,9 @@ func choose(lack, idleSpool int64, r registry.Reclaimable) (s sacrifice, missing
 	lack = max(lack-r.Garbage, 0)
 	s.spool = min(lack, idleSpool)
 	lack -= s.spool
-	if lack > 0 && r.Tagged > 0 {
+	if lack > 0 && r.Expendable > 0 {
 		s.undo = true
-		lack -= r.Tagged
+		lack -= r.Expendable
 	}
 	for _, left := range slices.SortedFunc(maps.Keys(r.Previous), time.Time.Compare) {
 		if lack > 0 {

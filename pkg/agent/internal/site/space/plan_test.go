@@ -9,7 +9,7 @@ import (
 
 func TestChoose(t *testing.T) {
 	older, newer := time.Unix(1, 0), time.Unix(2, 0)
-	r := registry.Reclaimable{Garbage: 10, Tagged: 10, Previous: map[time.Time]int64{older: 10, newer: 10}}
+	r := registry.Reclaimable{Garbage: 10, Expendable: 10, Previous: map[time.Time]int64{older: 10, newer: 10}}
 	for _, c := range []struct {
 		lack, missing int64
 		want          sacrifice

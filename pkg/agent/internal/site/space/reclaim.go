@@ -39,8 +39,8 @@ func (d *Disk) makeRoom(ctx context.Context, c *Claim, try func() (lack int64)) 
 	return err
 }
 
-// reclaimFor is one round of makeRoom. hopeful means that enough will be free after the grace period. waited means that this
-// has passed, so that the remaining garbage is still in use.
+// reclaimFor is one round of makeRoom. waited is true in the second round: garbage that has survived the grace period is
+// in use, and does not count. hopeful reports whether a second round may succeed.
 func (d *Disk) reclaimFor(ctx context.Context, c *Claim, try func() int64, waited bool) (hopeful bool, err error) {
 	if err := d.reclaiming.Lock(ctx); err != nil {
 		return false, err
@@ -82,7 +82,7 @@ func (d *Disk) reclaimFor(ctx context.Context, c *Claim, try func() int64, waite
 
 // spooled returns the bytes that the spool takes of the registry's disk.
 func (d *Disk) spooled() (idle, busy int64) {
-	if !d.isShared() {
+	if !d.registryOnDataDisk() {
 		return 0, 0
 	}
 	used, _ := d.Spool.Usage()
@@ -180,7 +180,9 @@ func (d *Disk) tidy(ctx context.Context, short bool) {
 func (d *Disk) Rescue(ctx context.Context) {
 	lack := func() int64 {
 		room, reserve := d.measure(d.Config.DataDir)
-		return reserve/16 - (room + reserve)
+		free := room + reserve
+		needed := reserve / 16 // enough to write the databases and take orders
+		return needed - free
 	}
 	enough := func() bool { return lack() <= 0 }
 	if d.Spool == nil {
@@ -188,7 +190,7 @@ func (d *Disk) Rescue(ctx context.Context) {
 	} else {
 		d.Spool.Shrink(lack())
 	}
-	if enough() || d.Registry == nil || !d.isShared() {
+	if enough() || d.Registry == nil || !d.registryOnDataDisk() {
 		return
 	}
 	o := d.options()
@@ -197,7 +199,7 @@ func (d *Disk) Rescue(ctx context.Context) {
 	if enough() || d.Config.Headquarters() { // untagged content may be the only copy there
 		return
 	}
-	o.OnlyTags = true
+	o.IgnoreKeep = true
 	r, err := d.Registry.Reclaimable(ctx, o, func(_, _ string) bool { return false })
 	if s, missing := choose(lack(), 0, r); err == nil && missing == 0 {
 		o.PreviousUntil = s.previousUntil

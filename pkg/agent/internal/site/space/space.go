@@ -78,8 +78,8 @@ func (d *Disk) measure(dir string) (room, reserve int64) {
 	return min(free-reserve, unlimited), reserve
 }
 
-// isShared reports whether the embedded registry is on the disk of dataDir.
-func (d *Disk) isShared() bool {
+// registryOnDataDisk reports whether the embedded registry is on the disk of dataDir.
+func (d *Disk) registryOnDataDisk() bool {
 	return d.Config.Registry.Type == "embedded" && sameDevice(d.Config.DataDir, d.Config.Registry.Data)
 }
 
@@ -87,7 +87,7 @@ func (d *Disk) isShared() bool {
 func (d *Disk) DataRoom() int64 {
 	claimed := d.claimed.Load()
 	room, _ := d.measure(d.Config.DataDir)
-	if claimed > 0 && d.isShared() {
+	if claimed > 0 && d.registryOnDataDisk() {
 		room -= claimed
 	}
 	return room
@@ -108,7 +108,7 @@ func (d *Disk) lack(bytes int64) int64 {
 	if d.Spool == nil {
 		return -left
 	}
-	if used, _ := d.Spool.Usage(); left < used && d.isShared() {
+	if used, _ := d.Spool.Usage(); left < used && d.registryOnDataDisk() {
 		left -= d.Spool.Footprint().Unwritten
 	}
 	if left >= 0 && left < max(reserve, claimed+bytes) { // the spool would like as much again
@@ -131,7 +131,9 @@ func (d *Disk) Admit(ctx context.Context, bytes int64, own bool) error {
 	if !own {
 		return d.makeRoom(ctx, &Claim{}, func() int64 { return d.lack(min(bytes, unlimited)) })
 	}
-	if room, reserve := d.measure(d.Config.Registry.Data); bytes > ownBlob && bytes > room+reserve/2 {
+	room, reserve := d.measure(d.Config.Registry.Data)
+	allowed := room + reserve/2 // a claimed upload may finish in the first half of the reserve
+	if bytes > max(ownBlob, allowed) {
 		return &causes.NoRoomError{Lacks: bytes - room}
 	}
 	return nil
