@@ -41,8 +41,8 @@ var storageFormats = []struct {
 	{6, "a52c61ef93b7a32ece8dbfc1031e631eb1fe69fd", true},
 	{7, "0585a924d205b692ef1552dc1718b06cb348d1a9", true},
 	{8, "f0f9bd54a67ad0a583057e39f302316455881563", true},
-	{9, "f3cb5cde482e9e48827476bbc3258cb68ddfce79", false},
-	{9, "33054cca9b5379a2097c49ba45a87cc5252962eb", false},
+	{9, "f3cb5cde482e9e48827476bbc3258cb68ddfce79", true},
+	{9, "33054cca9b5379a2097c49ba45a87cc5252962eb", true},
 }
 
 // Files that users of the first release have written.
