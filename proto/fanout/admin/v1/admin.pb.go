@@ -7869,7 +7869,10 @@ type StartRolloutRequest struct {
 	// rollout_id is the ID for the new rollout: ten random characters from a-z and 2-7. If the caller has started a
 	// rollout with it, the call returns that one, so it is safe to repeat. Empty: the agent chooses an ID, as an older
 	// one always does.
-	RolloutId     string `protobuf:"bytes,40,opt,name=rollout_id,json=rolloutId,proto3" json:"rollout_id,omitempty"`
+	RolloutId string `protobuf:"bytes,40,opt,name=rollout_id,json=rolloutId,proto3" json:"rollout_id,omitempty"`
+	// accept_running means that the caller waits for the result, whichever rollout brings it. If one with the same images
+	// and plan is running, the call returns that one and starts nothing. An older agent refuses the call then.
+	AcceptRunning bool `protobuf:"varint,41,opt,name=accept_running,json=acceptRunning,proto3" json:"accept_running,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8002,6 +8005,13 @@ func (x *StartRolloutRequest) GetRolloutId() string {
 	return ""
 }
 
+func (x *StartRolloutRequest) GetAcceptRunning() bool {
+	if x != nil {
+		return x.AcceptRunning
+	}
+	return false
+}
+
 // StartRolloutResponse describes the new rollout or, with dry_run, what it would be.
 type StartRolloutResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -8018,7 +8028,7 @@ type StartRolloutResponse struct {
 	// superseded lists rollouts of the same refs that this one ends or takes refs from.
 	Superseded []*SupersededRollout `protobuf:"bytes,13,rep,name=superseded,proto3" json:"superseded,omitempty"`
 	// existing means that this call starts nothing, since rollout was started earlier: from the same release file, or, without
-	// a file, with the same images for all groups.
+	// a file, with the same images for all groups. See also accept_running.
 	Existing      bool `protobuf:"varint,20,opt,name=existing,proto3" json:"existing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -12964,7 +12974,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x12\n" +
 	"\x04mend\x18\x04 \x01(\tR\x04mend\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\x9c\x03\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\xc3\x03\n" +
 	"\x13StartRolloutRequest\x12\x12\n" +
 	"\x04refs\x18\x01 \x03(\tR\x04refs\x12\x0e\n" +
 	"\x02as\x18\x02 \x01(\tR\x02as\x12\x0e\n" +
@@ -12982,7 +12992,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x10despite_rollback\x18\x15 \x01(\tR\x0fdespiteRollback\x12\x16\n" +
 	"\x06urgent\x18\x1e \x01(\bR\x06urgent\x12\x1d\n" +
 	"\n" +
-	"rollout_id\x18( \x01(\tR\trolloutId\"\x80\x03\n" +
+	"rollout_id\x18( \x01(\tR\trolloutId\x12%\n" +
+	"\x0eaccept_running\x18) \x01(\bR\racceptRunning\"\x80\x03\n" +
 	"\x14StartRolloutResponse\x124\n" +
 	"\arollout\x18\x01 \x01(\v2\x1a.fanout.catalog.v1.RolloutR\arollout\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12<\n" +
