@@ -54,7 +54,8 @@ digests that were shown, even if someone pushes to the tag in the meantime.
 On a terminal, a preview of more than 30 sites starts with those that are not ready, and counts
 the others. With --all, the preview lists every ref, group and site.
 
-With --wait, the command watches the rollout like "fanoutctl rollout watch". docs/rollouts.md
+With --wait, the command watches the rollout like "fanoutctl rollout watch". If a rollout with the
+same images and plan is running, it waits for that one, so a job can be repeated. docs/rollouts.md
 describes plans. If TRACEPARENT is set, for example by a CI pipeline, the promotion is recorded as
 part of that trace.
 
@@ -186,6 +187,7 @@ func (a *app) readInput(name string) ([]byte, error) {
 }
 
 func (a *app) promote(ctx context.Context, p *promotion) error {
+	p.req.AcceptRunning = p.wait
 	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
 		table := a.flags.output == "table"
 		if p.req.GetDryRun() || !p.yes || table {

@@ -243,6 +243,29 @@ func TestPromote_NotServed(t *testing.T) {
 	}
 }
 
+// TestPromote_Repeated: with --wait, a repeated job ends as the rollout of its first attempt does.
+func TestPromote_Repeated(t *testing.T) {
+	for phase, code := range map[string]int{"succeeded": exitOK, "failed": exitFailed} {
+		server := onSocket(t, &fake{
+			start: func(r *adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error) {
+				if !r.GetAcceptRunning() {
+					return nil, status.Error(codes.FailedPrecondition, "under rollout")
+				}
+				return &adminv1.StartRolloutResponse{Rollout: release("running", "running"), Existing: true}, nil
+			},
+			rollouts: func(_ *adminv1.RolloutsRequest, s rolloutsStream) error {
+				return s.Send(&adminv1.RolloutsResponse{Rollouts: []*catalogv1.Rollout{release(phase, phase, phase)}})
+			},
+		})
+		for _, output := range []string{"table", "json"} {
+			r := runCtl(t, "--server", server, "promote", "prod/web:2.0", "--yes", "--wait", "-o", output)
+			if r.code != code || !strings.Contains(r.err, "their rollout 7f3a9c2e4b continues") {
+				t.Errorf("%s, %s: %+v", phase, output, r)
+			}
+		}
+	}
+}
+
 func TestPromote_Wait(t *testing.T) {
 	for _, tc := range []struct {
 		name, text string

@@ -108,9 +108,29 @@ func (a *app) prepareRelease(req *adminv1.StartRolloutRequest, file string) erro
 	return nil
 }
 
-// continueRelease shows the rollout that was started from the same release file.
+// continueRunning shows the running rollout that has the images of a promotion, or waits for its end.
+func (a *app) continueRunning(ctx context.Context, c *client.Client, p *promotion, r *adminv1.StartRolloutResponse) error {
+	x := r.GetRollout()
+	id := screen.Clean(x.GetId())
+	if f := x.GetRelease(); f != nil {
+		name := screen.Clean(f.GetName() + " " + f.GetVersion())
+		fmt.Fprintf(a.stderr, "Release %s was applied before; its rollout %s %s.\n", name, id, underWay(x.GetPhase(), id))
+	} else {
+		fmt.Fprintf(a.stderr, "These images were promoted before; their rollout %s %s.\n", id, underWay(x.GetPhase(), id))
+	}
+	if p.wait && !p.req.GetDryRun() {
+		return a.follow(ctx, c, x.GetId(), awaitSuccess)
+	}
+	now := time.Now()
+	return a.print(view.PromotionOf(r, false, &now))
+}
+
+// continueRelease shows the rollout that was started from the same release file, or with the same images.
 func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotion, r *adminv1.StartRolloutResponse) error {
 	x := r.GetRollout()
+	if !catalog.Ended(x) {
+		return a.continueRunning(ctx, c, p, r)
+	}
 	if p.req.GetRelease() == nil { // an ordinary promotion
 		unserved, failure := askUnserved(ctx, c, x, r.GetVersions())
 		fmt.Fprintln(a.stderr, cmp.Or(unserved, "Nothing to do: rollout "+screen.Clean(x.GetId())+" has brought these images."))
@@ -127,13 +147,7 @@ func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotio
 	name, id := screen.Clean(x.GetRelease().GetName()+" "+x.GetRelease().GetVersion()), screen.Clean(x.GetId())
 	wait := p.wait && !p.req.GetDryRun()
 	var failure error
-	switch {
-	case !catalog.Ended(x):
-		fmt.Fprintf(a.stderr, "Release %s was applied before; its rollout %s %s.\n", name, id, underWay(x.GetPhase(), id))
-		if wait {
-			return a.follow(ctx, c, x.GetId(), awaitSuccess)
-		}
-	case x.GetPhase() == catalog.RolloutSucceeded:
+	if x.GetPhase() == catalog.RolloutSucceeded {
 		var text string
 		text, failure = askUnserved(ctx, c, x, nil)
 		text = cmp.Or(text, fmt.Sprintf("Nothing to do: release %s has succeeded with rollout %s.", name, id))
@@ -148,7 +162,7 @@ func (a *app) continueRelease(ctx context.Context, c *client.Client, p *promotio
 	}
 	now := time.Now()
 	doc := view.PromotionOf(r, false, &now)
-	if err := a.print(doc); err != nil || !catalog.Ended(x) {
+	if err := a.print(doc); err != nil {
 		return err
 	}
 	if x.GetPhase() != catalog.RolloutSucceeded {

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"regexp"
 	"slices"
 	"time"
 
@@ -160,19 +159,12 @@ func freeze(s *sim, r *rand.Rand) action {
 	}}
 }
 
-// startedBefore is the refusal that names the rollout of an earlier attempt, whose answer was lost.
-var startedBefore = regexp.MustCompile(`is under rollout (\w+), which is \S+ and brings the same image`)
-
 // promote starts a rollout, and returns its ID.
 func (s *sim) promote(req *adminv1.StartRolloutRequest) (id string) {
-	asked := false
+	req.AcceptRunning = true // the answer to an earlier attempt may be lost
 	s.until(fmt.Sprint("promote ", req.GetRefs()), func() error {
 		resp, err := ask(s.hq(), (*process).StartRollout, req)
-		if m := startedBefore.FindStringSubmatch(fmt.Sprint(err)); m != nil && asked {
-			id = m[1]
-			return nil
-		}
-		id, asked = resp.GetRollout().GetId(), true
+		id = resp.GetRollout().GetId()
 		return err
 	})
 	s.must(unless(id != "", "explained: promote has succeeded without a rollout"))

@@ -115,6 +115,12 @@ func (s *RolloutHandlers) startRollout(
 		warnings = append(warnings, fmt.Sprintf("groups that join later don't get this release: the policy %s "+
 			"requires an approval, and the plan has none before its wave", policy.GetName()))
 	}
+	if r := plans.Running(req, p, items); r != nil {
+		return &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, nil
+	}
+	if err := plans.CheckUnderWay(req); err != nil {
+		return nil, err
+	}
 	items, unchanged, before := plans.Changing(p, items, req.GetRelease())
 	if before != nil {
 		// The versions name what was asked for, since before may have more refs, or fewer.
@@ -151,6 +157,9 @@ func (s *RolloutHandlers) startRollout(
 	start.Rollout.Traceparent = span.Traceparent()
 	if err := s.Node.Change(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: start}}); err != nil {
+		if r := plans.Running(req, p, slices.Concat(items, unchanged)); r != nil { // an equal job was faster
+			return &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, nil
+		}
 		return nil, changeStatus(err)
 	}
 	resp.Rollout = cmp.Or(s.Node.Catalog().Rollout(start.Rollout.Id), start.Rollout) // this member may be cut off now

@@ -32,7 +32,7 @@ func (pl *Planner) Released(ctx context.Context, req *adminv1.StartRolloutReques
 	snap := pl.Node.Catalog()
 	past := snap.Released(file.GetName())
 	if req.GetAgain() || len(past) == 0 {
-		return nil, pl.checkUnderWay(req)
+		return nil, nil
 	}
 	last := lastReleased(past, file.GetSha256())
 	if last.GetRelease().GetSha256() == file.GetSha256() {
@@ -59,7 +59,7 @@ func (pl *Planner) Released(ctx context.Context, req *adminv1.StartRolloutReques
 				last.GetRelease().GetVersion(), last.GetRollout(), back)
 		}
 	}
-	return nil, pl.checkUnderWay(req)
+	return nil, nil
 }
 
 // lastReleased returns the last release, which says what the groups show. What was rolled back since a file was released
@@ -88,9 +88,9 @@ func follows(past []*catalogv1.Released, next *catalogv1.Released, sum string) b
 	return false
 }
 
-// checkUnderWay refuses a release while another one of the same product is under way, unless it may replace that. They
+// CheckUnderWay refuses a release while another one of the same product is under way, unless it may replace that. They
 // may have different tags, and then the catalog would let both go on.
-func (pl *Planner) checkUnderWay(req *adminv1.StartRolloutRequest) error {
+func (pl *Planner) CheckUnderWay(req *adminv1.StartRolloutRequest) error {
 	for _, r := range replaced(pl.Node.Catalog(), req.GetRelease()) {
 		if !req.GetSupersede() {
 			return status.Errorf(codes.FailedPrecondition, "%s %s is under way with rollout %s, which is %s: wait for its end, "+

@@ -43,9 +43,7 @@ func (pl *Planner) Changing(
 func broughtBy(rollouts []*catalogv1.Rollout, items []*catalogv1.RolloutItem) *catalogv1.Rollout {
 	for _, r := range slices.Backward(rollouts) {
 		if catalog.UndoneOf(r) == nil && slices.ContainsFunc(r.GetItems(), func(x *catalogv1.RolloutItem) bool {
-			return x.GetSupersededBy() == "" && slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool {
-				return x.GetRepository() == it.GetRepository() && x.GetTag() == it.GetTag() && x.GetTarget().GetDigest() == it.GetTarget().GetDigest()
-			})
+			return x.GetSupersededBy() == "" && slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool { return sameImage(x, it) })
 		}) {
 			return r
 		}

@@ -1,0 +1,98 @@
+package promotion
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/plan"
+)
+
+// A CI system repeats a job whose runner has died, while the rollout of the first attempt continues. Nothing is stored
+// for this: the second attempt recognizes that rollout by its images and its plan.
+
+// Running returns the running rollout that does what a request asks for; nil if there is none, or if the request does
+// not accept one. resolved and items are the plan and all images of the request.
+func (pl *Planner) Running(
+	req *adminv1.StartRolloutRequest, resolved *catalogv1.Plan, items []*catalogv1.RolloutItem,
+) *catalogv1.Rollout {
+	if !req.GetAcceptRunning() {
+		return nil
+	}
+	written, err := pl.planOf(req)
+	if err != nil { // the stored plan was deleted just now
+		return nil
+	}
+	for _, r := range pl.Node.Catalog().Rollouts() {
+		if catalog.Ended(r) || rollsBack(r) {
+			continue
+		}
+		if req.GetSupersede() && restartDiffers(r, resolved, req.GetRelease()) {
+			continue
+		}
+		if bringsExactly(r, items) && startedWith(r, written, resolved) {
+			return r
+		}
+	}
+	return nil
+}
+
+// restartDiffers reports whether it has an effect to supersede a rollout with the same images and plan: it ends a
+// pause, records another release file, or puts groups into other waves.
+func restartDiffers(r *catalogv1.Rollout, resolved *catalogv1.Plan, file *catalogv1.ReleaseFile) bool {
+	sameGroups := slices.EqualFunc(r.GetPlan().GetWaves(), resolved.GetWaves(), func(a, b *catalogv1.Wave) bool {
+		return slices.Equal(a.GetGroups(), b.GetGroups())
+	})
+	return r.GetPhase() == catalog.RolloutPaused || !proto.Equal(r.GetRelease(), file) || !sameGroups
+}
+
+// bringsExactly reports whether a rollout has some images and no others, and has lost none of them to a later one.
+func bringsExactly(r *catalogv1.Rollout, items []*catalogv1.RolloutItem) bool {
+	own := slices.Concat(r.GetItems(), r.GetUnchanged())
+	for _, it := range own {
+		asked := slices.ContainsFunc(items, func(x *catalogv1.RolloutItem) bool { return sameImage(x, it) })
+		if !asked || it.GetSupersededBy() != "" {
+			return false
+		}
+	}
+	return len(own) == len(items)
+}
+
+// sameImage reports whether two items give the same ref the same image.
+func sameImage(a, b *catalogv1.RolloutItem) bool {
+	sameRef := a.GetRepository() == b.GetRepository() && a.GetTag() == b.GetTag()
+	return sameRef && a.GetTarget().GetDigest() == b.GetTarget().GetDigest()
+}
+
+// startedWith reports whether a rollout was started with a plan. Groups may have joined, left or got other labels since
+// then. So the plan is compared as it would be with the rollout's own groups.
+func startedWith(r *catalogv1.Rollout, written *plan.Plan, resolved *catalogv1.Plan) bool {
+	waves := r.GetPlan().GetWaves()
+	if len(waves) != len(resolved.GetWaves()) || len(waves) != len(written.Waves) {
+		return false
+	}
+	then := proto.CloneOf(resolved)
+	then.AllGroups = r.GetPlan().GetAllGroups()
+	for i, w := range then.GetWaves() {
+		size := sizeAtStart(r, waves[i])
+		w.Groups = waves[i].GetGroups()
+		w.MaxConcurrent = written.Waves[i].MaxConcurrent.Down(size)
+		w.MaxFailures = written.Waves[i].MaxFailures.Up(size)
+	}
+	return proto.Equal(then, r.GetPlan())
+}
+
+// sizeAtStart returns the number of a wave's groups without those that joined later.
+func sizeAtStart(r *catalogv1.Rollout, w *catalogv1.Wave) int {
+	size := len(w.GetGroups())
+	for _, step := range r.GetSteps() {
+		if slices.Contains(w.GetGroups(), step.GetJoined()) {
+			size--
+		}
+	}
+	return size
+}
