@@ -172,9 +172,15 @@ func (s *sim) setBudget(budget *catalogv1.Budget) (remove func()) {
 
 func wipeRegistry(s *sim, r *rand.Rand) action {
 	t, lasts := pick(r, withRegistry(s.sites)...), pick(r, 0, outage(r))
+	locks := []string{t.registryLock()}
+	if t.group == s.hq() && len(t.registryUsers()) == len(withRegistry(t.group.sites)) {
+		// The two actions would wait for each other: this one stops all pushes until headquarters is synced,
+		// which needs true clocks, and jumpClock corrects a clock only after a push.
+		locks = append(locks, trueClocks)
+	}
 	return action{
 		what:  fmt.Sprintf("wipe the registry of %s, and start it after %s", t.name, lasts),
-		locks: []string{t.registryLock()},
+		locks: locks,
 		do:    func() { t.lose("", true, lasts) },
 	}
 }
