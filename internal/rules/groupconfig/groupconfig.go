@@ -162,13 +162,15 @@ func ByHeadquarters(wanted, active *catalogv1.GroupSettings) bool {
 		(own.Tags == nil || proto.Equal(own.Tags, was.GetTags()))
 }
 
-// Labels returns the labels of a group and of those below it, by path: as they would be under some documents, or as
-// they are if next is nil.
+// Labels returns the labels of a group and of those below it, by path: as they would be under some documents, or under
+// the stored ones if next is nil. It does not matter whether a group has received the documents.
 func Labels(snap *catalog.Snapshot, own string, next *catalogv1.GroupConfigs) map[string]map[string]string {
+	next = cmp.Or(next, snap.GroupConfigs())
 	labels := map[string]map[string]string{}
 	top := &catalogv1.Group{Path: own, Labels: snap.Settings().GetLabels(), Own: Own(snap.Settings())}
 	for _, g := range slices.AppendSeq([]*catalogv1.Group{top}, snap.Groups()) {
-		if labels[g.GetPath()] = g.GetLabels(); next != nil && g.GetOwn() != nil {
+		labels[g.GetPath()] = g.GetLabels()
+		if g.GetOwn() != nil {
 			labels[g.GetPath()] = Resolve(g.GetOwn(), next, g.GetPath()).GetLabels()
 		}
 	}

@@ -38,7 +38,7 @@ func (o *observer) joined(r *catalogv1.Rollout) (out []*catalogv1.JoinedGroup) {
 		has[g.GetGroup()] = true
 	}
 	for _, path := range slices.Sorted(maps.Keys(o.groups)) {
-		g := plan.Group{Path: path, Labels: o.groups[path].GetLabels()}
+		g := plan.Group{Path: path, Labels: Labels(o.snap, o.groups[path])}
 		if wave := waveFor(o.snap, r, g); wave >= 0 && !has[path] && !o.hotfixFirst(r, g) {
 			out = append(out, &catalogv1.JoinedGroup{Group: path, Wave: uint32(wave)})
 		}

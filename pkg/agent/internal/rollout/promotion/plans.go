@@ -92,10 +92,11 @@ func noPlan(name string) error {
 
 // groups returns the groups that headquarters knows, with the labels that plans select them by.
 func (pl *Planner) groups(health tree.HealthView) (out []plan.Group) {
+	snap := pl.Node.Catalog()
 	for _, g := range health.Groups {
-		labels := g.GetLabels()
+		labels := rollout.Labels(snap, g)
 		if g.GetGroup() == pl.Config.Group {
-			labels = pl.Node.Catalog().Settings().GetLabels()
+			labels = groupconfig.Resolve(groupconfig.Own(snap.Settings()), snap.GroupConfigs(), g.GetGroup()).GetLabels()
 		}
 		out = append(out, plan.Group{Path: g.GetGroup(), Labels: labels})
 	}

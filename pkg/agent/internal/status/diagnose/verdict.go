@@ -130,7 +130,8 @@ func (w *Why) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
 	if r == nil && !w.Config.Headquarters() {
 		return
 	}
-	if _, t := rollout.Missed(w.Node.Catalog(), raw, r, h.GetGroup(), w.Node.Health().Group(h.GetGroup()).GetLabels(), w.Overview.Again(raw)); t != nil {
+	labels := rollout.Labels(w.Node.Catalog(), w.Node.Health().Group(h.GetGroup()))
+	if _, t := rollout.Missed(w.Node.Catalog(), raw, r, h.GetGroup(), labels, w.Overview.Again(raw)); t != nil {
 		h.Trouble = t
 		return
 	}

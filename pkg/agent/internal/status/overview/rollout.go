@@ -20,7 +20,7 @@ func (o *Overview) WithoutWave(r *catalogv1.Rollout) (out []string) {
 	}
 	snap := o.Node.Catalog()
 	for _, g := range o.Node.Health().Groups {
-		if rollout.LeavesOut(snap, r, g.GetGroup(), g.GetLabels()) && slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
+		if rollout.LeavesOut(snap, r, g.GetGroup(), rollout.Labels(snap, g)) && slices.ContainsFunc(r.GetItems(), func(it *catalogv1.RolloutItem) bool {
 			return o.InScope(g.GetGroup(), it.GetRepository())
 		}) {
 			out = append(out, g.GetGroup())

@@ -175,7 +175,7 @@ func (o *Overview) addRelease(s *adminv1.SiteRef, view tree.HealthView, raw *cat
 	if r == nil && !o.Config.Headquarters() {
 		return
 	}
-	if here, t := rollout.Missed(snap, raw, r, s.GetGroup(), view.Group(s.GetGroup()).GetLabels(), again); t != nil {
+	if here, t := rollout.Missed(snap, raw, r, s.GetGroup(), rollout.Labels(snap, view.Group(s.GetGroup())), again); t != nil {
 		s.Reason, s.Trouble = here, t
 	}
 }

@@ -1,0 +1,91 @@
+package rollout
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/plan"
+)
+
+// A warning names up to maxRelabeled groups, and writes out the commands for up to maxSkipCommands.
+const maxRelabeled, maxSkipCommands = 50, 3
+
+// Labels returns the labels by which plans select a group. They follow from the group's configuration and the documents
+// of headquarters, even if the group has not received those yet.
+func Labels(snap *catalog.Snapshot, g *treev1.GroupHealth) map[string]string {
+	own := g.GetOwn()
+	if own == nil && len(g.GetSites()) > 0 { // it is too old to obey the documents
+		return g.GetLabels()
+	}
+	if own == nil { // it has just joined, and has not reported yet
+		own = &catalogv1.GroupValues{Labels: g.GetLabels()}
+	}
+	return groupconfig.Resolve(own, snap.GroupConfigs(), g.GetGroup()).GetLabels()
+}
+
+// LabelWarnings returns what it means for the running rollouts if next replaces the Group documents. A rollout keeps
+// each group in its wave, and takes in the groups that its plan begins to select. next is nil if the documents stay.
+func LabelWarnings(snap *catalog.Snapshot, headquarters string, next *catalogv1.GroupConfigs) (warnings []string) {
+	if next == nil {
+		return nil
+	}
+	before, after := groupconfig.Labels(snap, headquarters, nil), groupconfig.Labels(snap, headquarters, next)
+	for _, r := range snap.Rollouts() {
+		if !catalog.Ended(r) && catalog.UndoneOf(r) == nil {
+			warnings = append(warnings, labelWarnings(r, before, after)...)
+		}
+	}
+	return warnings
+}
+
+// labelWarnings returns the warnings for one rollout. before and after have the labels of all groups, by path.
+func labelWarnings(r *catalogv1.Rollout, before, after map[string]map[string]string) (warnings []string) {
+	groups := map[string]*catalogv1.RolloutGroup{}
+	for _, g := range r.GetGroups() {
+		groups[g.GetGroup()] = g
+	}
+	selectors := &catalogv1.Plan{Waves: r.GetPlan().GetWaves()} // without the rule that the last wave takes the rest
+	var waiting, released, joining []string
+	for _, path := range slices.Sorted(maps.Keys(after)) {
+		from := plan.WaveFor(selectors, plan.Group{Path: path, Labels: before[path]})
+		to := plan.WaveFor(selectors, plan.Group{Path: path, Labels: after[path]})
+		switch g := groups[path]; {
+		case from == to:
+		case g == nil && to >= 0:
+			joining = append(joining, path)
+		case g == nil, to == int(g.GetWave()):
+		case g.GetAttempts() > 0:
+			released = append(released, path)
+		case g.GetPhase() != catalog.GroupSkipped:
+			waiting = append(waiting, path)
+		}
+	}
+
+	warn := func(paths []string, effect string) {
+		if len(paths) > 0 {
+			warnings = append(warnings, fmt.Sprintf("the labels of %s change during rollout %s of %s, which %s",
+				phrase.List(paths, maxRelabeled), r.GetId(), titleOf(r), effect))
+		}
+	}
+	warn(waiting, "still follows the old labels; to keep the release away, "+skipCommands(r, waiting))
+	warn(released, "has already sent the release there")
+	warn(joining, "now sends the release there, too; to keep it away before that wave opens, "+skipCommands(r, joining))
+	return warnings
+}
+
+// skipCommands says how to skip some groups.
+func skipCommands(r *catalogv1.Rollout, groups []string) string {
+	command := "fanoutctl rollout skip " + r.GetId() + " "
+	if len(groups) > maxSkipCommands {
+		return "run for each group: " + command + "GROUP"
+	}
+	return "run: " + command + strings.Join(groups, " && "+command)
+}
