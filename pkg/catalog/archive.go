@@ -25,6 +25,9 @@ const (
 	archivedFor = 366 * 24 * time.Hour
 	// keepWhole is how many ended rollouts are not archived: the last ones, which people look at.
 	keepWhole = 50
+	// keepUnfinished is how many older ones are not archived because their rollback has left a group behind. The root
+	// keeps observing those, and status names their groups.
+	keepUnfinished = 32
 	// maxArchiveItem bounds one archived rollout, and maxArchive all of them, in bytes. The oldest are dropped if there
 	// are more. maxArchiveSaved bounds those in a saved catalog: they are in its header.
 	maxArchiveItem  = 256 << 10
@@ -47,11 +50,17 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 		}
 		return true
 	})
-	for _, r := range ended[:max(len(ended)-keepWhole, 0)] {
-		if r.Settled && !needed[r.Id] {
+	unfinished := 0
+	for _, r := range slices.Backward(ended[:max(len(ended)-keepWhole, 0)]) {
+		leftBehind := func(g *catalogv1.RolloutGroup) bool { return LeftBehind(r, g) }
+		switch {
+		case unfinished < keepUnfinished && slices.ContainsFunc(r.Groups, leftBehind):
+			unfinished++
+		case r.Settled && !needed[r.Id]:
 			out = append(out, r)
 		}
 	}
+	slices.Reverse(out)
 	return out
 }
 

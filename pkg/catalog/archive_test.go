@@ -299,3 +299,15 @@ func BenchmarkArchive(b *testing.B) {
 		}
 	})
 }
+
+// TestArchive_UnfinishedRollbacks: the newest rollbacks that have left a group behind stay whole.
+func TestArchive_UnfinishedRollbacks(t *testing.T) {
+	m, _ := archiving(t, ArchiveLevel, 200)
+	all := m.Snapshot().Archivable()
+	for _, r := range all[:keepUnfinished+1] {
+		r.Phase, r.Groups = RolloutRolledBack, []*catalogv1.RolloutGroup{{Group: "hq/a", Phase: GroupOffline, Attempts: 1}}
+	}
+	if got := m.Snapshot().Archivable(); len(got) != len(all)-keepUnfinished || got[0] != all[0] {
+		t.Errorf("%d of %d rollouts are to be archived, first %s", len(got), len(all), got[0].Id)
+	}
+}

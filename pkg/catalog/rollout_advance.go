@@ -137,6 +137,9 @@ func (a *walk) run(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 		return a.fail(w, plan.OnFailure, reason)
 	}
 	moved, waiting := false, 0
+	if a.awaitCanaries() {
+		waiting++
+	}
 	may := plan.Window == nil || a.inWindow()
 	measured, measure := a.measured(w, plan), a.measuring(w, plan)
 	under := a.underWay()
@@ -157,6 +160,7 @@ func (a *walk) run(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 		case first != "" && (away || g.Phase == GroupStaged):
 			a.set(g, g.Phase, behindReason(first))
 			waiting++
+		case g.Awaited: // it gets the release when it is back, so that windows, pauses and baselines apply to it
 		case may && !measured && (away && plan.OnOffline == OnOfflineSkip || g.Phase == GroupStaged):
 			measure = true
 			waiting++

@@ -102,6 +102,18 @@ func keepsRelease(g *catalogv1.RolloutGroup) bool {
 	return g.GetAttempts() > 0 && g.GetPhase() != GroupRolledBack
 }
 
+// LeftBehindLevel is the feature level from which a rollback notices that a skipped group has returned, or that a
+// group has got the same images from a later release.
+const LeftBehindLevel = 9
+
+// LeftBehind reports whether a rollback no longer waits for a group that may still have the release.
+func LeftBehind(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+	if r.GetPhase() == RolloutRolledBack {
+		return keepsRelease(g)
+	}
+	return isBack(r) && keepsRelease(g) && g.GetPhase() != GroupRollingBack
+}
+
 // startRollback changes a rollout's direction. summary is the reason of the new phase. by and reason say who
 // decided it, and why.
 func (e *edit) startRollback(r *catalogv1.Rollout, summary, by, reason string) {

@@ -195,7 +195,7 @@ func (e *edit) setPhase(g *catalogv1.RolloutGroup, phase string) bool {
 		!slices.Contains(ahead, phase) {
 		g.Waited = nil
 	}
-	g.Phase, g.Since = phase, e.now()
+	g.Phase, g.Since, g.Awaited = phase, e.now(), false
 	return true
 }
 
@@ -209,6 +209,9 @@ func (e *edit) end(r *catalogv1.Rollout, phase, reason string) {
 
 // close ends the open wave and those after it.
 func (e *edit) close(r *catalogv1.Rollout, reason string) {
+	for _, g := range r.Groups {
+		g.Awaited = false
+	}
 	for _, w := range r.Waves {
 		switch w.Phase {
 		case WaveSucceeded, WaveFailed, WaveSkipped:

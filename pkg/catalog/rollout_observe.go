@@ -107,13 +107,13 @@ func validateObservation(o *catalogv1.ObserveRollout) *Refusal {
 // DeadlineCounts reports whether passing time counts for a group's deadline: from its release until it has
 // the target, also during a rollback, and from the opening of its wave until its content has arrived. While
 // the rollout is paused, only groups that were released have a deadline. Time does not count while a budget
-// stops the group's content.
+// stops the group's content, or for a canary that is awaited.
 func DeadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	return deadlineCounts(r, g, ObstacleOf(g))
 }
 
 func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, obstacle catalogv1.Obstacle) bool {
-	if obstacle == catalogv1.Obstacle_OBSTACLE_BUDGET {
+	if obstacle == catalogv1.Obstacle_OBSTACLE_BUDGET || g.GetAwaited() {
 		return false
 	}
 	open := !Ended(r) && !isBack(r) && g.GetWave() == r.GetWave() &&
@@ -265,7 +265,16 @@ func (current) lateReturn(a *walk, g *catalogv1.RolloutGroup) bool {
 	if a.r.Phase != RolloutRolledBack {
 		return false
 	}
-	a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, "back: "+g.Group+": no longer shows the release")
+	return a.noteReturn(g)
+}
+
+// noteReturn records that a rollback has nothing left to do in a group.
+func (a *walk) noteReturn(g *catalogv1.RolloutGroup) bool {
+	text := "back: " + g.Group + ": no longer shows the release"
+	if _, stands := standing(a.r, g, a.record, a.m.covered); !stands && a.m.level >= LeftBehindLevel {
+		text = "back: " + g.Group + ": has followed a later change" // which may be a release of the same images
+	}
+	a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, text)
 	return a.set(g, GroupRolledBack, "")
 }
 
@@ -273,6 +282,9 @@ func (current) lateReturn(a *walk, g *catalogv1.RolloutGroup) bool {
 func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	if g.Attempts > 0 {
 		a.noteReceipts(g, o)
+	}
+	if a.canaryReturned(g) {
+		return a.setObserved(g, GroupRunning, o)
 	}
 	switch g.Phase {
 	case GroupPending, GroupStaging, GroupStaged:
@@ -304,6 +316,10 @@ func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 		}
 		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, "back: "+g.Group+": shows the release")
 		return a.set(g, GroupSucceeded, "")
+	case GroupSkipped:
+		if a.m.level >= LeftBehindLevel && o.State == ObservedDelivered && LeftBehind(a.r, g) {
+			return a.noteReturn(g)
+		}
 	case GroupSucceeded:
 		if o.State == ObservedFailed && a.isOpen(g) {
 			a.failGroup(g, o.Reason)

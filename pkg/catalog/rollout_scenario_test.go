@@ -17,7 +17,7 @@ import (
 //
 //	NAME policy [NAME:DELIVERY:PATTERN[:MAX_FREEZE]]…
 //	NAME start ID REF=TARGET… WAVE(GROUP,…[;OPTION]…)… [all] [supersede] [others=WORD] [signed=WORD]
-//	     OPTION is max=N, fail=N, onfail=WORD, offline=WORD, soak=D, deadline=D, before=GATE,…, after=GATE,… or window;
+//	     OPTION is max=N, fail=N, onfail=WORD, offline=WORD, soak=D, deadline=D, before=GATE,…, after=GATE,…, window or canary;
 //	     GATE is approval, check, baseline or compare
 //	NAME steer ID VERB [GROUP] [past=WORD] [reason=WORD]
 //	NAME observe ID [GROUP=STATE[:REASON][@SITE+SITE]]… [elapsed=D] [check=passed|good|failed:DETAIL] [window] [seen=N]
@@ -192,6 +192,8 @@ func parseWave(t testing.TB, name, rest string) *catalogv1.Wave {
 			w.OnFailure = v
 		case "offline":
 			w.OnOffline = v
+		case "canary":
+			w.NeedsCanary = true
 		case "soak":
 			w.Soak = duration(t, v)
 		case "deadline":

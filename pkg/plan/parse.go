@@ -64,7 +64,7 @@ func (p *Plan) read(spec value, zones Zones) {
 		w := Wave{
 			MaxConcurrent: defaults.MaxConcurrent, MaxFailures: defaults.MaxFailures, Soak: defaults.Soak,
 			OnFailure: defaults.OnFailure, OnOffline: defaults.OnOffline, Deadline: defaults.Deadline,
-			place: place{item.line, item.key},
+			onOfflineSet: defaults.onOfflineSet, place: place{item.line, item.key},
 		}
 		w.read(item)
 		if first, twice := names[w.Name]; twice && w.Name != "" {
@@ -115,6 +115,7 @@ func (w *Wave) settings(o object) {
 	}
 	if v, ok := o.get("onOffline"); ok {
 		w.OnOffline = v.oneOf("wait", "skip", "fail")
+		w.onOfflineSet = true
 	}
 	if v, ok := o.get("deadline"); ok {
 		w.Deadline = v.duration(0, MaxTime)

@@ -93,6 +93,8 @@ type Wave struct {
 	OnOffline     string            // wait, skip or fail
 	Deadline      time.Duration     // 0: none
 
+	onOfflineSet bool // the file sets OnOffline, in the wave or in the defaults
+
 	place   place   // in the file
 	entries []place // of Groups
 }

@@ -326,3 +326,28 @@ func TestResolveNamesWhatIsNotMeant(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestResolve_NeedsCanary(t *testing.T) {
+	for _, c := range []struct {
+		defaults, wave string
+		want           bool
+	}{
+		{"soak: 1m", "soak: 2m", true},
+		{"onOffline: skip", "soak: 2m", false},
+		{"soak: 1m", "onOffline: skip", false},
+	} {
+		text := "{apiVersion: fanout/v1, kind: Plan, metadata: {name: p}, spec: {defaults: {" + c.defaults + "}, " +
+			"waves: [{name: a, groups: [hq/a], " + c.wave + "}, {name: b, groups: [hq]}]}}"
+		p, err := plan.Parse("p.yaml", []byte(text), time.LoadLocation)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, _, err := plan.Resolve(p, []plan.Group{{Path: "hq"}, {Path: "hq/a"}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if first := got.Waves[0]; first.NeedsCanary != c.want || first.OnOffline != "skip" || got.Waves[1].NeedsCanary {
+			t.Errorf("%+v: %v", c, got.Waves)
+		}
+	}
+}

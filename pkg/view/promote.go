@@ -217,6 +217,9 @@ func (w RolloutWave) rules(zone string, now *time.Time) string {
 	case catalog.OnOfflineFail:
 		parts = append(parts, "offline groups count as failed")
 	}
+	if w.NeedsCanary {
+		parts = append(parts, "waits until a group has tested the release")
+	}
 	if w.DeadlineSeconds > 0 {
 		parts = append(parts, "deadline "+span(duration(w.DeadlineSeconds)))
 	}

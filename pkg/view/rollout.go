@@ -42,6 +42,10 @@ type RolloutSummary struct {
 	Release *Release `json:"release,omitempty"`
 	// Unchanged are refs that were promoted together with Refs, but which all groups showed already.
 	Unchanged []RolloutRef `json:"unchanged,omitempty"`
+	// Awaited has the groups that the wave waits for, because no group has tested the release.
+	Awaited []string `json:"awaited,omitempty"`
+	// LeftBehind has the groups that a rollback no longer waits for, and that may still have the release.
+	LeftBehind []string `json:"leftBehind,omitempty"`
 }
 
 // RolloutRef is a ref that the rollout updates.
@@ -108,6 +112,8 @@ type RolloutWave struct {
 	Window          []string `json:"window,omitempty"`
 	OnFailure       string   `json:"onFailure"`
 	OnOffline       string   `json:"onOffline"`
+	// NeedsCanary means that the wave does not skip all its groups while no group has tested the release.
+	NeedsCanary bool `json:"needsCanary,omitempty"`
 	// WindowNext is when the window opens next, or now if it is open. It is absent if there is no window or
 	// it never opens.
 	WindowNext *time.Time `json:"windowNext,omitempty"`
@@ -213,6 +219,14 @@ func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 	}
 	for _, it := range r.GetUnchanged() {
 		s.Unchanged = append(s.Unchanged, refOf(it))
+	}
+	for _, g := range r.GetGroups() {
+		if g.GetAwaited() && r.GetPhase() != catalog.RolloutPaused {
+			s.Awaited = append(s.Awaited, g.GetGroup())
+		}
+		if catalog.LeftBehind(r, g) {
+			s.LeftBehind = append(s.LeftBehind, g.GetGroup())
+		}
 	}
 	return s
 }
@@ -407,7 +421,7 @@ func waveOf(r *catalogv1.Rollout, i int, w *catalogv1.RolloutWave, asOf *time.Ti
 		MaxConcurrent: plan.GetMaxConcurrent(), MaxFailures: plan.GetMaxFailures(),
 		SoakSeconds: seconds(plan.GetSoak()), SoakedSeconds: seconds(w.GetSoaked()),
 		DeadlineSeconds: seconds(plan.GetDeadline()), Window: plan.GetWindow().GetAllow(),
-		OnFailure: plan.GetOnFailure(), OnOffline: plan.GetOnOffline(),
+		OnFailure: plan.GetOnFailure(), OnOffline: plan.GetOnOffline(), NeedsCanary: plan.GetNeedsCanary(),
 		current: i == int(r.GetWave()),
 	}
 	for _, x := range w.GetExceptions() {

@@ -148,6 +148,9 @@ func refsText(s Style, refs, unchanged []RolloutRef) string {
 // hint returns the command that the rollout waits for.
 func (r Rollout) hint() string {
 	id := Clean(r.ID)
+	if len(r.Awaited) > 0 {
+		return fmt.Sprintf("To stop waiting, run: fanoutctl rollout skip %s %s", id, Clean(r.Awaited[0]))
+	}
 	switch r.Phase {
 	case catalog.RolloutAwaitingApproval:
 		return fmt.Sprintf("To continue, run: fanoutctl rollout approve %s (or reject)", id)
@@ -229,6 +232,8 @@ func (r Rollout) foldedRow(w RolloutWave, f folded) []cell {
 	g := f.groups[0]
 	note := ""
 	switch {
+	case slices.Contains(r.Awaited, g.Group):
+		note = "the wave waits for it"
 	case g.Phase == catalog.GroupRunning || g.Phase == catalog.GroupStaging:
 		waits := r.Phase == catalog.RolloutPaused && g.Phase == catalog.GroupStaging // its deadline starts again when the rollout is resumed
 		if w.DeadlineSeconds > 0 && !waits {

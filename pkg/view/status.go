@@ -62,10 +62,16 @@ func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletion
 	}
 	for _, r := range rollouts.Rollouts {
 		about, summary := []string{r.title()}, nonEmptyJoin(nonEmptyJoin(r.Phase, ", wave ", r.place()), ": ", r.Reason)
+		if groups := t.leftBehind(r); len(groups) > 0 {
+			d.Decisions = append(d.Decisions, statusItem{groups, "may still serve " + r.title() + ", which was rolled back",
+				"fanoutctl rollout show " + r.ID})
+		}
 		switch {
 		case r.Ended != nil:
 		case r.Phase == catalog.RolloutAwaitingApproval:
 			d.Decisions = append(d.Decisions, statusItem{about, summary, "fanoutctl rollout approve " + r.ID})
+		case len(r.Awaited) > 0: // the reason offers to skip them, which is not the first thing to try
+			d.Decisions = append(d.Decisions, statusItem{about, summary, "fanoutctl rollout show " + r.ID})
 		case r.Phase == catalog.RolloutPaused: // to resume it would accept its failures
 			d.Decisions = append(d.Decisions, statusItem{about, summary, "fanoutctl rollout show " + r.ID})
 		default:
@@ -91,6 +97,25 @@ func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletion
 		d.decide("all users", "no roles apply, so everybody may do everything", "fanoutctl access apply -f FILE")
 	}
 	return d
+}
+
+// leftBehind returns the groups that a rollback has not reached. It leaves out those that have left the tree, and those
+// whose tags fanout does not change.
+func (t Tree) leftBehind(r RolloutSummary) (groups []string) {
+	for _, g := range t.Groups {
+		if slices.Contains(r.LeftBehind, g.Group) && slices.ContainsFunc(g.Members, r.changesTagsAt) {
+			groups = append(groups, g.Group)
+		}
+	}
+	return groups
+}
+
+// changesTagsAt reports whether a rollout can change tags at a site. In shadow mode, that needs a takeover.
+func (r RolloutSummary) changesTagsAt(m Member) bool {
+	return m.Mode == "" || slices.ContainsFunc(r.Refs, func(x RolloutRef) bool {
+		repository, _, _ := strings.Cut(x.Ref, ":")
+		return catalog.MatchPatterns(strings.Split(m.TakenOver, ", "), nil, repository)
+	})
 }
 
 // decide adds a name to the decision with a summary. The command is that for the first name.

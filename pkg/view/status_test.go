@@ -113,3 +113,22 @@ func TestTree_DisplayName(t *testing.T) {
 		}
 	}
 }
+
+func TestStatus_LeftBehind(t *testing.T) {
+	tree := Tree{Groups: []Group{
+		groupOfOne("hq", Member{State: "synced"}),
+		groupOfOne("hq/frozen", Member{State: "synced"}),
+		groupOfOne("hq/shadow", Member{State: "synced", Mode: "shadow"}),
+		groupOfOne("hq/taken", Member{State: "synced", Mode: "shadow", TakenOver: "app/**, prod/**"}),
+	}}
+	d := StatusOf(tree, Rollouts{Rollouts: []RolloutSummary{{
+		ID: "aaa", Phase: "rolled-back", Ended: &statusNow, Refs: []RolloutRef{{Ref: "prod/web:live"}},
+		LeftBehind: []string{"hq/forgotten", "hq/frozen", "hq/shadow", "hq/taken"},
+	}}}, Conflicts{}, Deletions{})
+	want := []statusItem{{
+		[]string{"hq/frozen", "hq/taken"}, "may still serve prod/web:live, which was rolled back", "fanoutctl rollout show aaa",
+	}}
+	if diff := cmp.Diff(want, d.Decisions); diff != "" {
+		t.Error(diff)
+	}
+}

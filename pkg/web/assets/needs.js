@@ -4,11 +4,12 @@
 import { h, stateWord } from "./dom.js";
 import { hint } from "./actions.js";
 import { causeWords } from "./causes.js";
+import { inShadow } from "./fabric.js";
 import { count, moment, stamp, timeOfDay } from "./format.js";
 import { command, groupLink, link, refLink, siteLink, withCommands } from "./parts.js";
 import { fixOf, reasonOf, said } from "./sentences.js";
 import { severity } from "./states.js";
-import { steer, verbOf } from "./steering.js";
+import { rolloutName, steer, verbOf } from "./steering.js";
 import { t, stateName } from "./words.js";
 
 const aboutShown = 4; // names in a row
@@ -24,6 +25,7 @@ export function needs(live, groups, sites) {
     ...valuesOf(live.get("rollouts"), "").filter((r) => verbOf[r.phase]).map((r) => ({
       state: r.phase, about: r.refs.map((x) => refLink(x.ref)), since: r.since || r.started, why: r.reason ? said(r.reason) : t("rollout.title", r.id), to: "/rollout/" + r.id, button: steer(verbOf[r.phase], r), command: `fanoutctl rollout ${verbOf[r.phase]} ${r.id}`,
     })),
+    ...valuesOf(live.get("rollouts"), "").map((r) => missing(r, groups)),
     conflicts.length > 0 ? { state: "conflict", about: conflicts.map((c) => refLink(c.ref)), since: first(conflicts.map((c) => c.notedAt)), why: t("needs.conflicts", count(conflicts.length)), to: "/conflicts" } : null,
     deletions.length > 0 ? { state: "waiting", about: deletions.map((d) => refLink(d.ref)), since: first(deletions.map((d) => d.notedAt)), why: t("needs.deletions", count(deletions.length)), to: "/conflicts" } : null,
     ...failing(groups, sites, conflicts, deletions), ...settings(sites, live.now(), live.get("tree")?.get("!access")),
@@ -36,6 +38,15 @@ const row = (r) => h("li", {}, stateWord(r.state, stateName(r.state)),
   h("span", { class: "why" }, r.to ? link(r.to, r.why) : r.why, r.fix ? h("span", { class: "todo" }, withCommands(t("ref.fix", r.fix))) : null,
     r.command ? h("span", { class: "todo" }, r.button || command(r.command)) : null),
   h("span", { class: "since quiet" }, r.since ? t("needs.since", timeOfDay(r.since)) : ""));
+
+// missing has a row for the canaries that a rollout waits for, or for the groups that its rollback has not reached.
+function missing(r, groups) {
+  const to = "/rollout/" + r.id;
+  if (r.awaited) return { state: "waiting", about: r.refs.map((x) => refLink(x.ref)), since: r.since, why: said(r.reason), to };
+  const behind = groups.filter((g) => r.leftBehind?.includes(g.group) && g.members.some((m) => !inShadow(m) || m.takenOver));
+  if (behind.length === 0) return null;
+  return { state: "waiting", about: behind.map((g) => groupLink(g.group)), since: r.since, why: t("needs.behind", rolloutName(r)), to };
+}
 
 // failing has a row for each cause for which sites or groups are not well, the worst first.
 function failing(groups, sites, conflicts, deletions) {

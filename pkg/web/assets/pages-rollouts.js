@@ -14,7 +14,7 @@ import { command, facts, groupLink, loading, refLink, section, siteLink, table, 
 const manyGroups = 18; // with this many groups, a wave shows marks, and names only groups that are not done
 
 // urgency is highest for rollouts that wait for a person, and lowest for those that have ended.
-const urgency = (r) => (verbOf[r.phase] ? 2 : over.has(r.phase) ? 0 : 1);
+const urgency = (r) => (verbOf[r.phase] || r.awaited ? 2 : over.has(r.phase) ? 0 : 1);
 
 export function rolloutsPage(live) {
   const head = h("div"), out = h("div");
@@ -87,7 +87,7 @@ function wave(r, w, number, start, end, live) {
     bar(w, start, end, live), w.reason ? h("p", { class: "reason" }, said(w.reason)) : null, groups(w, (g) => retry(r, number, g)),
     h("ul", { class: "notes" }, w.gates.map((g) => h("li", {}, stateWord(g.result, t("rollout.gate", t("rollout.gate." + g.kind), t("rollout.gate." + g.when), stateName(g.result))), g.url ? [" ", h("code", {}, g.url)] : null, metric(g.metric, g.detail), g.by ? " · " + t("rollouts.by", g.by) : null, g.skipped ? " · " + t("rollout.skipped", said(g.skipped)) : null, g.detail ? h("span", { class: "quiet" }, " ", said(g.detail)) : null)),
       w.window ? h("li", {}, h("code", {}, w.window.join(", ")), " ", w.windowNext ? (moment(w.windowNext).getTime() <= live.now() ? t("rollout.window.open") : t("rollout.window.next", stamp(w.windowNext))) : t("rollout.window.never")) : null,
-      h("li", { class: "quiet" }, t("rollout.limits", w.maxConcurrent, w.maxFailures, t("then." + w.onFailure), t("offline." + w.onOffline)), w.deadlineSeconds > 0 ? " · " + t("rollout.deadline", span(w.deadlineSeconds)) : null)));
+      h("li", { class: "quiet" }, t("rollout.limits", w.maxConcurrent, w.maxFailures, t("then." + w.onFailure), t(w.needsCanary ? "offline.canary" : "offline." + w.onOffline)), w.deadlineSeconds > 0 ? " · " + t("rollout.deadline", span(w.deadlineSeconds)) : null)));
 }
 
 // metric shows the conditions of a check, and its answers before the one in the detail, which follows.

@@ -183,18 +183,18 @@ func isActive(snap *catalog.Snapshot, r *catalogv1.Rollout, now time.Time) bool 
 	if r.GetSettled() && r.GetPhase() != catalog.RolloutRolledBack {
 		return false
 	}
-	return slices.ContainsFunc(r.GetGroups(), unfinished)
+	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return unfinished(r, g) })
 }
 
 // unfinished reports whether the state of a group may still change after its rollout has ended.
-func unfinished(g *catalogv1.RolloutGroup) bool {
+func unfinished(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	switch g.GetPhase() {
 	case catalog.GroupRunning, catalog.GroupRollingBack:
 		return true
 	case catalog.GroupOffline, catalog.GroupFailed:
 		return g.GetAttempts() > 0
 	}
-	return false
+	return catalog.LeftBehind(r, g)
 }
 
 // observe observes one rollout, and proposes what is new.

@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -43,6 +44,10 @@ func messageOf(s Step, now time.Time) string {
 		what, reason = "waits for approval", "wave "+s.step.GetWave()+"; "+progressOf(r)
 		command("An approver has to decide", "approve")
 		command("or", "reject")
+	case s.step.GetAwaited() != "":
+		asks, waits = true, slices.ContainsFunc(r.GetGroups(), (*catalogv1.RolloutGroup).GetAwaited) && isLast(s)
+		what = "waits in wave " + s.step.GetWave()
+		todo = append(todo, "To continue without that group: fanoutctl rollout skip "+r.GetId()+" "+s.step.GetAwaited())
 	case s.Kind == "paused":
 		asks, waits = true, r.GetPhase() == catalog.RolloutPaused && isLast(s)
 		what = "is paused" + by

@@ -223,7 +223,24 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 	if out.GetState() != catalog.ObservedDelivered || unreleased {
 		o.addObstacle(out, r, g, unreachable)
 	}
+	if testsWithOtherSites(r, g, out, sites) {
+		out.State = catalog.ObservedStaged
+	}
 	return out
+}
+
+// testsWithOtherSites reports whether a canary has lost only some of its sites. It does not count as offline until one
+// of the others has the release.
+func testsWithOtherSites(
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup, sites []*treev1.SiteHealth,
+) bool {
+	if seen.GetState() != catalog.ObservedOffline || len(seen.GetSites()) > 0 {
+		return false
+	}
+	reports := func(h *treev1.SiteHealth) bool {
+		return states.OfSite(h) != states.Unreachable && states.OfSite(h) != states.SiteUnknown
+	}
+	return slices.ContainsFunc(sites, reports) && catalog.IsCanary(r, g)
 }
 
 // addObstacle names what keeps the release from a group: a freeze, a site that is unreachable, or a budget.
@@ -240,7 +257,7 @@ func (o *observer) addObstacle(out *catalogv1.ObservedGroup, r *catalogv1.Rollou
 }
 
 // isBack reports whether all sites of a group say that they no longer show an image of a rollout that was rolled back. Something
-// newer was published since, so a frozen group does not show what it should.
+// newer was published since, so a frozen group does not show what it should. An image may stay if a later release has it, too.
 func (o *observer) isBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	for _, h := range o.sites[g.GetGroup()] {
 		for _, it := range r.GetItems() {
@@ -253,7 +270,12 @@ func (o *observer) isBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool 
 				continue
 			}
 			known := v.Received && v.State.Is(states.Delivered, states.Held, states.Accepted, states.Expired)
-			if !known || v.Pending.GetDigestUnknown() || v.Digest == it.GetTarget().GetDigest() {
+			if !known || v.Pending.GetDigestUnknown() {
+				return false
+			}
+			rec, _ := o.snap.Get(ref)
+			releasedAgain := o.snap.Level() >= catalog.LeftBehindLevel && catalog.ShownBy(rec, g.GetGroup()) == v.Digest
+			if v.Digest == it.GetTarget().GetDigest() && !releasedAgain {
 				return false
 			}
 		}

@@ -49,7 +49,7 @@ func (p *progress) news(o *observer, r *catalogv1.Rollout, seen *catalogv1.Obser
 	if catalog.Ended(r) {
 		finished := false
 		for i, g := range r.GetGroups() {
-			finished = finished || unfinished(g) && finishes(g, seen.GetGroups()[i])
+			finished = finished || unfinished(r, g) && finishes(g, seen.GetGroups()[i])
 		}
 		if o.snap.SettleDue(r, o.believed) || finished && (states || p.version != r.GetVersion()) {
 			return somethingNew

@@ -13,7 +13,8 @@ import (
 
 // A site in shadow mode changes only the repositories that were taken over from Harbor. A rollout neither waits for such
 // a site, nor counts it as delivered. If a group has no other site, the rollout skips it. The group gets the release all
-// the same: what the site reports is compared with it, and is delivered after a takeover.
+// the same: what the site reports is compared with it, and is delivered after a takeover. A canary is skipped
+// only when another group has the release.
 
 // inShadowMode is the reason why such a group is skipped.
 const inShadowMode = "its sites are in shadow mode: fanout changes no tags there"
@@ -88,7 +89,7 @@ func (o *observer) watched(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *cat
 	slices.Sort(out.Sites)
 	if lacks {
 		out.State, out.Reason, out.Obstacle = catalog.ObservedPending, inShadowMode, catalogv1.Obstacle_OBSTACLE_SHADOW
-		if catalog.Ended(r) { // then nothing is skipped any more
+		if catalog.Ended(r) || catalog.IsCanary(r, g) { // then it is not skipped, or not yet
 			out.State = catalog.ObservedOffline
 		}
 	}
@@ -102,8 +103,8 @@ func (c *Controller) skipWatched(ctx context.Context, r *catalogv1.Rollout, seen
 		return false
 	}
 	for i, g := range r.GetGroups() {
-		if seen[i].GetObstacle() != catalogv1.Obstacle_OBSTACLE_SHADOW ||
-			g.GetPhase() != catalog.GroupRunning && g.GetPhase() != catalog.GroupRollingBack {
+		released := slices.Contains([]string{catalog.GroupRunning, catalog.GroupRollingBack, catalog.GroupOffline}, g.GetPhase())
+		if seen[i].GetObstacle() != catalogv1.Obstacle_OBSTACLE_SHADOW || !released || catalog.IsCanary(r, g) {
 			continue
 		}
 		err := c.Propose(ctx, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{

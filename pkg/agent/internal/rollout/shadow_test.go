@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -57,6 +58,36 @@ func TestShadow_Skipped(t *testing.T) {
 		f.steer(catalog.SteerRollback, "")
 		want(f.await(catalog.RolloutRolledBack, time.Minute, "hq/hn"),
 			catalog.GroupSkipped, catalog.GroupRolledBack, catalog.GroupSkipped, catalog.GroupSkipped)
+	})
+}
+
+// TestShadow_Canary: a canary in shadow mode tests nothing. The rollout waits for a person, and asks once in the chat.
+func TestShadow_Canary(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := fakes(t, "hq/gd", "hq/hn")
+		defer func() { f.stop() }()
+		f.raise()
+		f.shadow("hq/gd", "synced", differs())
+		f.start(&catalogv1.Wave{Name: "canary", Groups: []string{"hq/gd"}, OnOffline: catalog.OnOfflineSkip, NeedsCanary: true},
+			&catalogv1.Wave{Name: "all", Groups: []string{"hq/hn"}})
+		f.follow("hq/hn")
+		time.Sleep(10 * time.Minute)
+		if f.shownAt("hq/hn") == digestNew {
+			t.Fatal("the second wave has the release")
+		}
+		chat := func() (text string) { // what a new root sends
+			newStepFinder(func(s Step) { text += messageOf(s, time.Now()) }).Update(f.catalog())
+			return text
+		}
+		if got := chat(); strings.Count(got, "hq/gd is in shadow mode") != 1 || !strings.Contains(got, "rollout skip r1 hq/gd") {
+			t.Errorf("the chat gets %q", got)
+		}
+		f.steer(catalog.SteerSkip, "hq/gd")
+		f.await(catalog.RolloutSucceeded, time.Minute, "hq/hn")
+		if got := chat(); strings.Contains(got, "rollout skip") {
+			t.Errorf("the chat still gets %q", got)
+		}
 	})
 }
 

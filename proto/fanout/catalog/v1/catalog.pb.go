@@ -5677,7 +5677,10 @@ type Wave struct {
 	// to the first wave whose patterns or labels match it. Feature level 3.
 	Patterns []string `protobuf:"bytes,20,rep,name=patterns,proto3" json:"patterns,omitempty"`
 	// match_labels are the labels that the plan file names instead of patterns.
-	MatchLabels   map[string]string `protobuf:"bytes,21,rep,name=match_labels,json=matchLabels,proto3" json:"match_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	MatchLabels map[string]string `protobuf:"bytes,21,rep,name=match_labels,json=matchLabels,proto3" json:"match_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// needs_canary means that the wave does not skip all its groups while no group below headquarters has the release.
+	// It is set if other waves follow, and the plan file does not set on_offline, which is then skip. Feature level 9.
+	NeedsCanary   bool `protobuf:"varint,22,opt,name=needs_canary,json=needsCanary,proto3" json:"needs_canary,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5801,6 +5804,13 @@ func (x *Wave) GetMatchLabels() map[string]string {
 		return x.MatchLabels
 	}
 	return nil
+}
+
+func (x *Wave) GetNeedsCanary() bool {
+	if x != nil {
+		return x.NeedsCanary
+	}
+	return false
 }
 
 // Gate is a condition that must be met before a rollout continues.
@@ -7456,7 +7466,10 @@ type RolloutGroup struct {
 	// They stay even if the site gets something else later.
 	Receipts []*RolloutReceipt `protobuf:"bytes,12,rep,name=receipts,proto3" json:"receipts,omitempty"`
 	// obstacle is what programs need to know of reason. Feature level 6.
-	Obstacle      Obstacle `protobuf:"varint,13,opt,name=obstacle,proto3,enum=fanout.catalog.v1.Obstacle" json:"obstacle,omitempty"`
+	Obstacle Obstacle `protobuf:"varint,13,opt,name=obstacle,proto3,enum=fanout.catalog.v1.Obstacle" json:"obstacle,omitempty"`
+	// awaited means that the group can't get the release now, and that its wave waits for it: see Wave.needs_canary.
+	// Feature level 9.
+	Awaited       bool `protobuf:"varint,14,opt,name=awaited,proto3" json:"awaited,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7582,6 +7595,13 @@ func (x *RolloutGroup) GetObstacle() Obstacle {
 	return Obstacle_OBSTACLE_UNSPECIFIED
 }
 
+func (x *RolloutGroup) GetAwaited() bool {
+	if x != nil {
+		return x.Awaited
+	}
+	return false
+}
+
 // RolloutReceipt confirms that a site got all items of a rollout, or has returned to what it had before.
 type RolloutReceipt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7680,7 +7700,10 @@ type RolloutStep struct {
 	LostRight string `protobuf:"bytes,14,opt,name=lost_right,json=lostRight,proto3" json:"lost_right,omitempty"`
 	// reason is the part of text that says why a person steered the rollout, or why it stopped or went back.
 	// Feature level 6.
-	Reason        string `protobuf:"bytes,15,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,15,opt,name=reason,proto3" json:"reason,omitempty"`
+	// awaited is the path of the first group that a wave begins to wait for, in a step of KIND_WARNING: see
+	// RolloutGroup.awaited. Feature level 9.
+	Awaited       string `protobuf:"bytes,16,opt,name=awaited,proto3" json:"awaited,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7788,6 +7811,13 @@ func (x *RolloutStep) GetLostRight() string {
 func (x *RolloutStep) GetReason() string {
 	if x != nil {
 		return x.Reason
+	}
+	return ""
+}
+
+func (x *RolloutStep) GetAwaited() string {
+	if x != nil {
+		return x.Awaited
 	}
 	return ""
 }
@@ -9382,7 +9412,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\btimezone\x18\x02 \x01(\tR\btimezone\x12-\n" +
 	"\x05waves\x18\x03 \x03(\v2\x17.fanout.catalog.v1.WaveR\x05waves\x12\x1d\n" +
 	"\n" +
-	"all_groups\x18\x04 \x01(\bR\tallGroups\"\xdc\x04\n" +
+	"all_groups\x18\x04 \x01(\bR\tallGroups\"\xff\x04\n" +
 	"\x04Wave\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x12%\n" +
@@ -9399,7 +9429,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x01(\tR\tonOffline\x125\n" +
 	"\bdeadline\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdeadline\x12\x1a\n" +
 	"\bpatterns\x18\x14 \x03(\tR\bpatterns\x12K\n" +
-	"\fmatch_labels\x18\x15 \x03(\v2(.fanout.catalog.v1.Wave.MatchLabelsEntryR\vmatchLabels\x1a>\n" +
+	"\fmatch_labels\x18\x15 \x03(\v2(.fanout.catalog.v1.Wave.MatchLabelsEntryR\vmatchLabels\x12!\n" +
+	"\fneeds_canary\x18\x16 \x01(\bR\vneedsCanary\x1a>\n" +
 	"\x10MatchLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"{\n" +
@@ -9544,7 +9575,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x1a\n" +
 	"\bbaseline\x18\x03 \x01(\tR\bbaseline\x12\x18\n" +
 	"\averdict\x18\x04 \x01(\tR\averdict\x12\x1a\n" +
-	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xdf\x03\n" +
+	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xf9\x03\n" +
 	"\fRolloutGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04wave\x18\x02 \x01(\rR\x04wave\x12\x14\n" +
@@ -9559,13 +9590,14 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x01(\bR\acounted\x121\n" +
 	"\x06waited\x18\v \x01(\v2\x19.google.protobuf.DurationR\x06waited\x12=\n" +
 	"\breceipts\x18\f \x03(\v2!.fanout.catalog.v1.RolloutReceiptR\breceipts\x127\n" +
-	"\bobstacle\x18\r \x01(\x0e2\x1b.fanout.catalog.v1.ObstacleR\bobstacle\"\x92\x01\n" +
+	"\bobstacle\x18\r \x01(\x0e2\x1b.fanout.catalog.v1.ObstacleR\bobstacle\x12\x18\n" +
+	"\aawaited\x18\x0e \x01(\bR\aawaited\"\x92\x01\n" +
 	"\x0eRolloutReceipt\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
 	"\x04back\x18\x03 \x01(\bR\x04back\x12,\n" +
 	"\x03got\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\x03got\"\xf6\x05\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x03got\"\x90\x06\n" +
 	"\vRolloutStep\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x12\x12\n" +
@@ -9581,7 +9613,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"returnedBy\x12\x1d\n" +
 	"\n" +
 	"lost_right\x18\x0e \x01(\tR\tlostRight\x12\x16\n" +
-	"\x06reason\x18\x0f \x01(\tR\x06reason\"\x9e\x03\n" +
+	"\x06reason\x18\x0f \x01(\tR\x06reason\x12\x18\n" +
+	"\aawaited\x18\x10 \x01(\tR\aawaited\"\x9e\x03\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fKIND_STARTED\x10\x01\x12!\n" +

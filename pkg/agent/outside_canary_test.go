@@ -1,0 +1,225 @@
+package agent
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const (
+	canaryWave = "{name: canary, groups: [hq/sz], soak: 3s, deadline: 1m, onFailure: rollback}"
+	lastWave   = `{name: all, groups: ["**"]}`
+)
+
+// twoCities is a tree in which both cities have the content of prod/web:2, and an older image is live.
+type twoCities struct {
+	hq, sz, hn   *site
+	old, release string // digests
+}
+
+func startTwoCities(t *testing.T) twoCities {
+	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "sz-a", group: "hq/sz"}, spec{name: "hn-a", group: "hq/hn"})
+	c := twoCities{hq: sites["hq-a"], sz: sites["sz-a"], hn: sites["hn-a"]}
+	c.old, c.release = c.hq.push(liveRef, image(1<<10, 1)), c.hq.push("prod/web:2", image(1<<10, 2))
+	c.hq.quiet(liveRef, c.old)
+	c.hq.quiet("prod/web:2", c.release)
+	return c
+}
+
+// loseCanary keeps releases from hq/sz. how is offline, frozen, or silent: offline before headquarters notices it.
+func (c twoCities) loseCanary(how string) (bringBack func()) {
+	t, link := c.hq.t, c.hq.linkTo(c.sz)
+	switch how {
+	case "frozen":
+		set := func(req *adminv1.SetFreezeRequest) {
+			_, err := c.sz.admin.SetFreeze(t.Context(), req)
+			must(t, err)
+		}
+		set(&adminv1.SetFreezeRequest{Reason: "stocktaking", Until: timestamppb.New(time.Now().Add(time.Hour))})
+		c.hq.describes("hq/sz", "stocktaking")
+		return func() { set(&adminv1.SetFreezeRequest{Thaw: true}) }
+	case "silent":
+		link.Silence()
+	default:
+		link.Cut()
+		c.hq.treeSays("sz-a", "unreachable")
+	}
+	return link.Heal
+}
+
+// statusAsks waits until the decisions of `status` about a rollout have some words. Without words, there must be none.
+func (p startedRollout) statusAsks(words ...string) {
+	p.hq.t.Helper()
+	p.until(fmt.Sprint("status says ", words), func(r *catalogv1.Rollout) error {
+		tree, err := ask[view.Tree](p.hq, "tree")
+		if err != nil {
+			return err
+		}
+		rollouts := view.RolloutsOf(&adminv1.RolloutsResponse{Rollouts: []*catalogv1.Rollout{r}})
+		text := fmt.Sprint(view.StatusOf(tree, rollouts, view.Conflicts{}, view.Deletions{}).Decisions)
+		if len(words) == 0 && strings.Contains(text, p.id) {
+			return fmt.Errorf("it says %s", text)
+		}
+		return says(text, words...)
+	})
+}
+
+func (p startedRollout) skip(group string) {
+	p.hq.t.Helper()
+	_, err := p.hq.admin.SteerRollout(p.hq.t.Context(), &adminv1.SteerRolloutRequest{Id: p.id, Verb: "skip", Group: group})
+	must(p.hq.t, err)
+}
+
+// TestCanary_Returns: nobody gets a release while its canary is away, even past the deadline. When the canary is back,
+// the rollout continues by itself.
+func TestCanary_Returns(t *testing.T) {
+	for _, how := range []string{"offline", "frozen", "silent"} {
+		t.Run(how, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
+				c := startTwoCities(t)
+				gated := strings.Replace(canaryWave, "}", ", gates: {before: [{approval: {}}]}}", 1)
+				p := c.hq.promote("prod/web:2", "live", gated, lastWave)
+				p.group("hq/sz", "staged")
+				bringBack := c.loseCanary(how)
+				p.steer("approve")
+				p.statusAsks("no group has tested the release: hq/sz is", "fanoutctl rollout skip "+p.id+" hq/sz")
+				time.Sleep(2 * time.Minute)
+				c.hn.shows(liveRef, c.old)
+
+				bringBack()
+				p.in("succeeded", 2)
+				p.statusAsks()
+				c.sz.shows(liveRef, c.release)
+				c.hn.shows(liveRef, c.release)
+			})
+		})
+	}
+}
+
+// TestCanary_Skipped: a person or the plan can decide to continue without the canary, and a rollback never waits for it.
+func TestCanary_Skipped(t *testing.T) { inWorld(t, testCanarySkipped) }
+
+func testCanarySkipped(t *testing.T) {
+	c := startTwoCities(t)
+	c.loseCanary("offline")
+	c.hq.promote("prod/web:2", "planned", "{name: canary, groups: [hq/sz], onOffline: skip}", lastWave).in("succeeded", 2)
+	c.hq.promote("prod/web:2", "alone", canaryWave).in("succeeded", 1)
+
+	p := c.hq.promote("prod/web:2", "live", canaryWave, lastWave)
+	p.statusAsks("hq/sz is offline")
+	p.skip("hq/sz")
+	p.in("succeeded", 2)
+	c.hn.shows(liveRef, c.release)
+
+	p = c.hq.promote("prod/web:2", "undone", canaryWave, lastWave)
+	p.statusAsks("hq/sz is offline")
+	p.steer("rollback")
+	p.in("rolled-back", 0)
+	p.statusAsks()
+}
+
+// TestCanary_Unsubscribed: a group that does not want the images tests nothing.
+func TestCanary_Unsubscribed(t *testing.T) { inWorld(t, testCanaryUnsubscribed) }
+
+func testCanaryUnsubscribed(t *testing.T) {
+	c := startTwoCities(t)
+	c.hq.applyGroups(true, "{groups: [hq/sz], subscribe: {repositories: [other/**]}}")
+	time.Sleep(time.Minute)
+	p := c.hq.promote("prod/web:2", "live", canaryWave, lastWave)
+	p.statusAsks("hq/sz subscribes to none of its images")
+	c.hn.shows(liveRef, c.old)
+	p.skip("hq/sz")
+	c.hn.shows(liveRef, c.release)
+}
+
+// TestCanary_MemberDown: a group that has lost one of three members still tests a release.
+func TestCanary_MemberDown(t *testing.T) { inWorld(t, testCanaryMemberDown) }
+
+func testCanaryMemberDown(t *testing.T) {
+	sites := start(t, spec{name: "hq-a", group: "hq"},
+		spec{name: "sz-a", group: "hq/sz"}, spec{name: "sz-b", group: "hq/sz"}, spec{name: "sz-c", group: "hq/sz"})
+	hq := sites["hq-a"]
+	digest := hq.push("prod/web:2", image(1<<10, 2))
+	hq.quiet("prod/web:2", digest)
+	sites["sz-c"].stop()
+	time.Sleep(time.Minute)
+	r := hq.promote("prod/web:2", "live", canaryWave, lastWave).in("succeeded", 2)
+	if len(r.GetGroups()[0].GetReceipts()) == 0 {
+		t.Errorf("no site of the canary has the release: %v", r.GetGroups())
+	}
+}
+
+// TestRollback_LeftBehind: status names a group that a rollback has not reached, until it has gone back or got a later
+// release.
+func TestRollback_LeftBehind(t *testing.T) {
+	for _, x := range []struct{ how, later string }{
+		{"offline", ""}, {"frozen", ""}, {"silent", ""}, {"offline", "3"}, {"silent", "3"}, {"frozen", "2"},
+	} {
+		t.Run(x.how+x.later, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
+				c := startTwoCities(t)
+				want := map[string]string{"": c.old, "2": c.release, "3": c.hq.push("prod/web:3", image(1<<10, 3))}
+				p := c.hq.promote("prod/web:2", "live", lastWave)
+				p.in("succeeded", 1)
+				bringBack := c.loseCanary(x.how)
+				p.steer("rollback")
+				if x.how == "silent" {
+					p.skip("hq/sz")
+				}
+				p.in("rolled-back", 1)
+				p.statusAsks("[hq/sz] may still serve prod/web:live (2), which was rolled back")
+				if x.later != "" {
+					c.hq.promote("prod/web:"+x.later, "live", lastWave).in("succeeded", 1)
+				}
+				if x.later != "2" { // the same image again is no longer a bad one
+					time.Sleep(time.Minute)
+					p.statusAsks("[hq/sz] may still serve")
+				}
+				bringBack()
+				p.statusAsks()
+				c.sz.shows(liveRef, want[x.later])
+			})
+		})
+	}
+}
+
+// setRings gives hq/sz a ring, hq/hn the ring canary, and headquarters the ring main. It returns what apply prints.
+func (c twoCities) setRings(sz string) string {
+	return c.hq.applyGroups(false, "{groups: [hq/sz], labels: {ring: "+sz+"}}",
+		"{groups: [hq/hn], labels: {ring: canary}}", "{groups: [hq], labels: {ring: main}}")
+}
+
+func (c twoCities) promoteByRings() startedRollout {
+	return c.hq.promote("prod/web:2", "live", "{name: canary, selector: {matchLabels: {ring: canary}}, soak: 1h}",
+		"{name: main, selector: {matchLabels: {ring: main}}}")
+}
+
+// TestLabels_NotReceivedYet: a plan selects a group by the labels that headquarters has set. The group does not join the
+// rollout by its old labels either.
+func TestLabels_NotReceivedYet(t *testing.T) {
+	for _, x := range []struct{ how, ring string }{{"offline", "main"}, {"silent", "main"}, {"offline", "hold"}} {
+		t.Run(x.how+" "+x.ring, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
+				c := startTwoCities(t)
+				c.setRings("canary")
+				c.hq.describes("hq/sz", "ring=canary")
+				bringBack := c.loseCanary(x.how)
+				c.setRings(x.ring)
+				c.promoteByRings().in("soaking", 0)
+				time.Sleep(10 * time.Second)
+				bringBack()
+				c.hq.treeSays("sz-a", "synced")
+				time.Sleep(time.Minute)
+				c.sz.shows(liveRef, c.old)
+			})
+		})
+	}
+}

@@ -1,0 +1,123 @@
+package catalog
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// A wave in which no group got the release has tested nothing. So until a group below headquarters has the release,
+// the groups of a wave are canaries, unless it is the last wave or its plan sets onOffline. The wave skips absent
+// canaries as usual while another one can still get the release. If none can, the absent ones are awaited: the wave
+// stays open, without a deadline, until one of them has the release or a person has skipped them all.
+
+// canaryLevel is the feature level from which a wave waits for its canaries.
+const canaryLevel = 9
+
+// IsCanary reports whether later waves still depend on a group, or on another one of its wave, to test the release.
+func IsCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+	return needsCanary(r, g.GetWave()) && canTest(r, g, g.GetWave())
+}
+
+// needsCanary reports whether a wave must not end before one of its groups has the release.
+func needsCanary(r *catalogv1.Rollout, wave uint32) bool {
+	if Ended(r) || isBack(r) || wave < r.GetWave() || !r.Plan.Waves[wave].NeedsCanary {
+		return false
+	}
+	return !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool {
+		return canTest(r, g, wave) && servesRelease(r, g)
+	})
+}
+
+// canTest reports whether it is enough for a wave that a group has the release. Headquarters counts only for a wave
+// that has no other group.
+func canTest(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, wave uint32) bool {
+	alone := g.Wave == wave && len(r.Plan.Waves[wave].Groups) == 1
+	return alone || grouppath.Parent(g.Group) != ""
+}
+
+// servesRelease reports whether a site of a group has confirmed the release, or the group is ready and had all images
+// before the rollout.
+func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+	if g.Phase == GroupStaged {
+		return slices.EqualFunc(g.Before, r.Items, func(before string, it *catalogv1.RolloutItem) bool {
+			return before == it.Target.GetDigest()
+		})
+	}
+	return g.Phase != GroupFailed && len(g.Receipts) > 0
+}
+
+// awaitCanaries marks the canaries that the open wave waits for, and says so in the rollout's reason. It reports whether
+// there are any.
+func (a *walk) awaitCanaries() bool {
+	if a.m.level < canaryLevel || !a.r.Plan.Waves[a.r.Wave].NeedsCanary {
+		return false
+	}
+	absent := a.absentCanaries()
+	for g := range a.groupsOf(a.r.Wave) {
+		g.Awaited = false
+	}
+	if len(absent) == 0 {
+		a.r.Reason = ""
+		return false
+	}
+	for _, g := range absent {
+		g.Awaited = true
+	}
+
+	first := absent[0]
+	why := "no group has tested the release: " + whyAbsent(first)
+	if more := len(absent) - 1; more > 0 {
+		why = fmt.Sprintf("%s, and %d more can't test it either", why, more)
+	}
+	announced := a.r.Reason != ""
+	a.r.Reason = clip(fmt.Sprintf("waits because %s; to continue without that group, run: fanoutctl rollout skip %s %s",
+		why, a.r.Id, first.Group), maxText)
+	if !announced {
+		a.addStep(a.r, &catalogv1.RolloutStep{Actor: fanout, Kind: catalogv1.RolloutStep_KIND_WARNING,
+			Text: a.r.Reason, Reason: why, Awaited: first.Group})
+	}
+	return true
+}
+
+// absentCanaries returns the canaries of the open wave that can't get the release now, or nil if another one can.
+func (a *walk) absentCanaries() (absent []*catalogv1.RolloutGroup) {
+	if !needsCanary(a.r, a.r.Wave) {
+		return nil
+	}
+	for g := range a.groupsOf(a.r.Wave) {
+		stillAway := g.Awaited && a.sight(g) == nil // not every command has an observation of the groups
+		switch {
+		case !canTest(a.r, g, a.r.Wave):
+		case g.Phase == GroupSkipped, g.Phase == GroupFailed: // a person or maxFailures has accepted that
+		case g.Phase == GroupOffline, g.Phase == GroupSucceeded, a.isAway(g), stillAway:
+			absent = append(absent, g)
+		default:
+			return nil
+		}
+	}
+	return absent
+}
+
+func whyAbsent(g *catalogv1.RolloutGroup) string {
+	switch {
+	case g.Phase == GroupSucceeded: // and yet no site has the release
+		return g.Group + " subscribes to none of its images"
+	case ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE:
+		return g.Group + " is frozen"
+	case ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_SHADOW:
+		return g.Group + " is in shadow mode"
+	}
+	return g.Group + " is offline"
+}
+
+// canaryReturned reports whether a canary that went offline after its release is back. Its failures and its deadline
+// then count again.
+func (a *walk) canaryReturned(g *catalogv1.RolloutGroup) bool {
+	if a.m.level < canaryLevel || g.Phase != GroupOffline || a.isAway(g) {
+		return false
+	}
+	return g.Awaited || a.isOpen(g) && IsCanary(a.r, g)
+}
