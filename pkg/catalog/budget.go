@@ -15,8 +15,8 @@ const (
 	// WaitsForBudget begins the reason of a group in a rollout whose content a budget stops. Headquarters' root
 	// observes that only from LifecycleLevel on. Below feature level 6, these words stop the group's deadline.
 	WaitsForBudget = "waits for a budget: "
-	// maxBudgetBytes bounds the budgets, so that they leave room in the access table for roles and revocations.
-	maxBudgetBytes = maxAccess / 4
+	// MaxBudgetBytes bounds the budgets, so that they leave room in the access table for roles and revocations.
+	MaxBudgetBytes = maxAccess / 4
 	// maxPeriods bounds a schedule.
 	maxPeriods   = 64
 	minutesOfDay = 24 * 60
@@ -32,9 +32,9 @@ func (m *Machine) setBudgets(list []*catalogv1.Budget, actor string) *Refusal {
 		return refuse(ErrNotHeadquarters, "budgets are set at headquarters only")
 	case proto.Equal(next, &catalogv1.SetBudgets{Budgets: m.access.GetBudgets()}):
 		return refuse(ErrUnchanged, "these budgets already apply")
-	case proto.Size(next) > maxBudgetBytes:
+	case proto.Size(next) > MaxBudgetBytes:
 		return refuse(ErrInvalid, "budgets of %d bytes, at most %d are kept: select groups by patterns or labels",
-			proto.Size(next), maxBudgetBytes)
+			proto.Size(next), MaxBudgetBytes)
 	}
 	seen := map[string]bool{}
 	for _, b := range next.Budgets {

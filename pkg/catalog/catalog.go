@@ -295,20 +295,17 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 		refs, err = m.steerRollout(k.SteerRollout, actor)
 	case *catalogv1.Change_ObserveRollout:
 		refs, err = m.observeRollout(k.ObserveRollout)
-	case *catalogv1.Change_SetPolicies:
-		err = m.setPolicies(k.SetPolicies)
 	case *catalogv1.Change_SetFreeze:
 		err = m.setFreeze(k.SetFreeze.GetFreeze())
 	case *catalogv1.Change_AddFreezeException:
 		err = m.addFreezeException(k.AddFreezeException, actor)
 	case *catalogv1.Change_SetFreezesAbove:
 		err = m.setFreezesAbove(k.SetFreezesAbove.GetFreezes())
-	case *catalogv1.Change_SetAccess:
-		err = m.setAccess(k.SetAccess, actor)
-	case *catalogv1.Change_SetBudgets:
-		err = m.setBudgets(k.SetBudgets.GetBudgets(), actor)
-	case *catalogv1.Change_SetGroupConfigs:
-		err = m.setGroupConfigs(k.SetGroupConfigs.GetConfigs(), actor)
+	case *catalogv1.Change_SetBudgets, *catalogv1.Change_SetPolicies, *catalogv1.Change_SetPlan,
+		*catalogv1.Change_SetGroupConfigs, *catalogv1.Change_SetAccess:
+		err = m.changeSetting(change, actor)
+	case *catalogv1.Change_ApplySettings:
+		err = m.applySettings(k.ApplySettings, actor)
 	case *catalogv1.Change_SetRateOverride:
 		err = m.setRateOverride(k.SetRateOverride.GetOverride())
 	case *catalogv1.Change_ReplaceRecords:
@@ -316,8 +313,6 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 	case *catalogv1.Change_AddToken, *catalogv1.Change_DeleteToken, *catalogv1.Change_UseToken,
 		*catalogv1.Change_SetRevocation, *catalogv1.Change_SetAuthority:
 		err = m.changeCertificates(change, actor)
-	case *catalogv1.Change_SetPlan:
-		err = m.setPlan(k.SetPlan, actor)
 	case *catalogv1.Change_ArchiveRollout:
 		err = m.archive(k.ArchiveRollout.GetRollout())
 	case *catalogv1.Change_Expire:

@@ -11,8 +11,8 @@ import (
 const (
 	// GroupConfigLevel is the feature level from which headquarters stores settings for groups, and a group obeys them.
 	GroupConfigLevel = 8
-	// maxGroupConfigBytes bounds them, so that they leave room in the access table for budgets and roles.
-	maxGroupConfigBytes = maxAccess / 2
+	// MaxGroupConfigBytes bounds them, so that they leave room in the access table for budgets and roles.
+	MaxGroupConfigBytes = maxAccess / 2
 )
 
 // GroupConfigs returns the settings that headquarters gives to groups; nil if there are none.
@@ -60,9 +60,9 @@ func decodeGroupConfigs(data []byte) (*catalogv1.GroupConfigs, *Refusal) {
 	switch {
 	case len(data) == 0:
 		return nil, nil
-	case len(data) > maxGroupConfigBytes:
+	case len(data) > MaxGroupConfigBytes:
 		return nil, refuse(ErrInvalid, "settings of groups of %d bytes, at most %d are kept: select groups by patterns",
-			len(data), maxGroupConfigBytes)
+			len(data), MaxGroupConfigBytes)
 	case proto.Unmarshal(data, all) != nil:
 		return nil, refuse(ErrInvalid, "the settings of groups can't be decoded")
 	}

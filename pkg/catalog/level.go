@@ -32,6 +32,7 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //   - 8: headquarters stores settings for groups, and a group obeys them: see group_config.go.
 //   - 9: a record remembers its promotion, and subscribe.keep spares live and pinned images: see live.go.
 //     A wave waits for its canaries: see rollout_canary.go. A rollback notices that a skipped group has returned.
+//     Settings of several kinds change in one step: see apply_settings.go.
 //
 // Raise the constant when a level has been released and another rule must change.
 const FeatureLevel = 9

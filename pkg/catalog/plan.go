@@ -11,10 +11,10 @@ import (
 const (
 	// PlanLevel is the feature level at which headquarters keeps plans, and remembers release files.
 	PlanLevel = 3
-	// MaxPlan is the largest plan that is stored, in bytes. maxPlans and maxPlanBytes bound all of them, since they are
+	// MaxPlan is the largest plan that is stored, in bytes. MaxPlans and maxPlanBytes bound all of them, since they are
 	// in the header of a snapshot.
 	MaxPlan      = 64 << 10
-	maxPlans     = 256
+	MaxPlans     = 256
 	maxPlanBytes = 2 << 20
 )
 
@@ -71,9 +71,9 @@ func validatePlans(plans []*catalogv1.StoredPlan) *Refusal {
 		}
 		size += len(p.File)
 	}
-	if len(plans) > maxPlans || size > maxPlanBytes {
+	if len(plans) > MaxPlans || size > maxPlanBytes {
 		return refuse(ErrInvalid, "%d plans with %d bytes, at most %d with %d are stored: delete some", len(plans), size,
-			maxPlans, maxPlanBytes)
+			MaxPlans, maxPlanBytes)
 	}
 	return nil
 }

@@ -69,7 +69,7 @@ func TestSetPlan(t *testing.T) {
 			break
 		}
 	}
-	if !errors.Is(err, ErrInvalid) || len(m.plans) != maxPlans {
+	if !errors.Is(err, ErrInvalid) || len(m.plans) != MaxPlans {
 		t.Errorf("%d plans: %v", len(m.plans), err)
 	}
 }

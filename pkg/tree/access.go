@@ -35,6 +35,9 @@ func (l *leadership) checkAccessLevel(c *catalogv1.Change) error {
 	if c.GetSetGroupConfigs() != nil && l.n.Catalog().Level() < catalog.GroupConfigLevel {
 		return refused("the settings of groups can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
+	if c.GetApplySettings() != nil && l.n.Catalog().Level() < catalog.ApplySettingsLevel {
+		return refused("settings can't be changed in one step yet: upgrade all members of %s first", l.n.cfg.Group)
+	}
 	switch c.GetKind().(type) {
 	case *catalogv1.Change_SetAccess, *catalogv1.Change_AddToken, *catalogv1.Change_DeleteToken,
 		*catalogv1.Change_UseToken, *catalogv1.Change_SetRevocation, *catalogv1.Change_SetAuthority:
