@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/settings"
 	"github.com/fanout-io/fanout/docs/schemas"
+	"github.com/fanout-io/fanout/internal/settings"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -93,7 +93,7 @@ var actions = map[string]string{
 	"rollout retry": "SteerRollout", "rollout abort": "SteerRollout", "rollout rollback": "SteerRollout",
 	"conflicts settle": "SettleConflict", "deletions allow": "AllowDeletions", "deletions restore": "RestoreDeletions",
 	"policy apply": "SetPolicies", "policy delete": "SetPolicies", "plan apply": "SetPlan", "plan delete": "SetPlan", "release apply": "StartRollout", "release diff": "StartRollout",
-	"apply": "SetGroupConfigs", "budget apply": "SetBudgets", "budget delete": "SetBudgets", "budget override": "OverrideRate",
+	"apply": "ApplySettings", "budget apply": "SetBudgets", "budget delete": "SetBudgets", "budget override": "OverrideRate",
 	"access apply": "SetAccess", "access delete": "SetAccess",
 	"freeze": "SetFreeze", "thaw": "SetFreeze", "verify --repair": "Verify", "unpublish --purge": "Purge",
 	"member add": "AddMember", "member remove": "RemoveMember", "member lead": "Lead", "group forget": "ForgetGroup",

@@ -11,17 +11,15 @@ import (
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/settings"
-	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/internal/settings"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
 type applyFlags struct {
-	paths                                    []string
-	dryRun, prune, yes, force, allowRemovals bool
+	paths                                              []string
+	dryRun, prune, pruneAll, yes, force, allowRemovals bool
 }
 
 func (a *app) applyCommand() *cobra.Command {
@@ -30,15 +28,17 @@ func (a *app) applyCommand() *cobra.Command {
 		Use:   "apply -f PATH",
 		Short: "Apply the settings of the fabric from files",
 		Long: `Give headquarters the settings in PATH: a file, a directory with its subdirectories, or "-" for stdin.
-A file may have documents of the kinds Group, Budget, Policy, Plan and Access. The command checks all
-of them before it changes anything. It says what groups will fetch and remove. A group that would
-remove much waits until you apply the files with --allow-removals.
+A file may have documents of the kinds Group, Budget, Policy, Plan and Access. The command makes all
+changes or none. It warns of each protection that it removes, and says what groups will fetch and
+remove. A group that would remove much waits until you apply the files with --allow-removals.
 
-The order of the documents of one kind is that of the files, sorted by their names. Those that
-headquarters has and the files lack come after them. --prune deletes these instead, but only of the
-kinds that the files have. It shows them and asks first. It never deletes the roles.`,
+Documents that the files lack keep their places. The others take the order of the files, sorted by
+their names, and a new one comes as early as that order allows.
+
+--prune deletes the documents that the files lack, but only of the kinds that the files have.
+--prune-all deletes those of all kinds. Both show them and ask first, and never delete the roles.`,
 		Example: `  fanoutctl apply -f fabric/ --dry-run
-  fanoutctl apply -f fabric/ --prune --yes
+  fanoutctl apply -f fabric/ --prune-all --yes
   fanoutctl get -o yaml > fabric.yaml`,
 		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -53,6 +53,7 @@ kinds that the files have. It shows them and asks first. It never deletes the ro
 	f.StringArrayVarP(&o.paths, "file", "f", nil, "file or directory, or - for stdin; may be repeated (required)")
 	f.BoolVar(&o.dryRun, "dry-run", false, "check the files and show the differences, but change nothing")
 	f.BoolVar(&o.prune, "prune", false, "delete what the files lack, of the kinds that they have")
+	f.BoolVar(&o.pruneAll, "prune-all", false, "the files are everything: delete what they lack, of all kinds except Access")
 	f.BoolVar(&o.yes, "yes", false, "do not ask before deleting")
 	f.BoolVar(&o.allowRemovals, "allow-removals", false, "approve all tags that the Group documents remove from registries")
 	f.BoolVar(&o.force, "force", false, "apply the roles even if you lose the role admin, or no roles are left")
@@ -64,7 +65,7 @@ func (a *app) readSettings(paths []string) (settings.Settings, error) {
 	var r settings.Reader
 	var errs []error
 	for _, path := range paths {
-		files, err := settings.Files(path)
+		files, err := r.Files(path)
 		errs = append(errs, err)
 		for _, file := range files {
 			data, err := a.readInput(file)
@@ -72,6 +73,9 @@ func (a *app) readSettings(paths []string) (settings.Settings, error) {
 				err = r.Add(file, data)
 			}
 			errs = append(errs, err)
+			if err := r.CheckLimits(); err != nil {
+				return r.Settings, fmt.Errorf("%s: %w", file, err)
+			}
 		}
 	}
 	if err := errors.Join(errs...); err != nil {
@@ -131,104 +135,76 @@ func storedSettings(ctx context.Context, c *client.Client) (s settings.Settings,
 	return s, table.GetCaller(), err
 }
 
+// applyFunc is the method ApplySettings, or its substitute for an older headquarters.
+type applyFunc func(*adminv1.ApplySettingsRequest) (*adminv1.ApplySettingsResponse, error)
+
 func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settings, o applyFlags) error {
-	stored, user, err := storedSettings(ctx, c)
+	call := func(req *adminv1.ApplySettingsRequest) (*adminv1.ApplySettingsResponse, error) {
+		resp, err := client.Call(ctx, c.ApplySettings, req)
+		if status.Code(err) == codes.Unimplemented {
+			return a.applyByKind(ctx, c, req)
+		}
+		return resp, err
+	}
+	for {
+		if err := a.applyOnce(ctx, call, files, o); status.Code(err) != codes.Aborted {
+			return err
+		}
+		fmt.Fprintln(a.stderr, "Somebody has changed the settings meanwhile. Comparing the files with them again.")
+	}
+}
+
+// applyOnce makes a dry run, asks if it must, and applies the files. It returns the code Aborted if it may delete only
+// what the dry run has shown, and the settings have changed since.
+func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Settings, o applyFlags) error {
+	req := files.Request()
+	req.Prune, req.PruneAll, req.AllowRemovals, req.Force = o.prune, o.pruneAll, o.allowRemovals, o.force
+	req.DryRun = true
+	preview, err := call(req)
 	if err != nil {
 		return err
 	}
-	next := settings.Merge(stored, files, o.prune)
-	doc := view.Applied{SchemaVersion: view.SchemaVersion, DryRun: true, Changes: settings.Compare(stored, next)}
-	req := requestsFor(next, doc.Changes)
-	if req.GetAccess() != nil { // a viewer's dry run has no role admin to lose
-		viewer := access.Check(stored.Access, access.Person{Name: user}, access.Action{Verb: access.Administer}) != nil
-		req.Access.Force = o.force || o.dryRun && viewer
+	if o.dryRun || !changesSettings(preview) {
+		a.printWarnings(preview.GetWarnings())
+		return a.print(view.AppliedOf(preview, o.dryRun))
 	}
-	// Changed Group documents end an earlier approval of removals. Unchanged ones are checked for their warnings, and are
-	// sent only to allow removals.
-	setsGroups := slices.ContainsFunc(doc.Changes, func(c view.SettingChange) bool {
-		return c.Kind == settings.KindGroup && c.Action != view.SettingUnchanged
+
+	deletes := slices.ContainsFunc(preview.GetChanges(), func(c *adminv1.SettingChange) bool {
+		return c.GetAction() == view.SettingDeleted
 	})
-	allowed := stored.RemovalsAllowed && !setsGroups
-	if len(files.Groups) > 0 {
-		doc.AllowsRemovals = o.allowRemovals && !allowed
-		req.Groups = &adminv1.SetGroupConfigsRequest{Configs: &catalogv1.GroupConfigs{Configs: next.Groups, AllowRemovals: o.allowRemovals || allowed}}
+	mayDelete := deletes || o.prune || o.pruneAll
+	if mayDelete && !o.yes {
+		req.Expect = preview.GetChecksum()
 	}
-	checked, err := client.Call(ctx, c.CheckSettings, req)
+	var shown []string
+	if deletes && !o.yes {
+		if err := a.confirmApply(ctx, preview); err != nil {
+			return err
+		}
+		shown = preview.GetWarnings()
+	}
+
+	req.DryRun = false
+	resp, err := call(req)
 	if err != nil {
 		return err
 	}
-	if doc.Effects = view.EffectsOf(checked); !setsGroups && !doc.AllowsRemovals {
-		req.Groups = nil
-	}
-	if a.printWarnings(checked.GetWarnings()); o.dryRun {
-		return a.print(doc)
-	}
-	if slices.ContainsFunc(doc.Changes, func(c view.SettingChange) bool { return c.Action == view.SettingDeleted }) && !o.yes {
-		if fmt.Fprint(a.stderr, a.textOf(doc, a.err)); !a.asks {
-			return wrongUsage("confirmation is required, but this is not a terminal", "To delete these without confirmation, use --yes.")
-		} else if err := a.confirm(ctx, "Make these changes?", "nothing was changed"); err != nil {
-			return err
-		}
-	}
-	if err := a.send(ctx, c, req); err != nil {
-		if status.Code(err) != codes.PermissionDenied { // all changes need the same role
-			fmt.Fprintln(a.stderr, "Some changes may have been made. The same command makes the rest.")
-		}
-		return err
-	}
-	doc.DryRun = false
-	return a.print(doc)
+	a.printWarnings(slices.DeleteFunc(slices.Clone(resp.GetWarnings()), func(w string) bool { return slices.Contains(shown, w) }))
+	return a.print(view.AppliedOf(resp, false))
 }
 
-// requestsFor returns the requests that make some changes, except those of groups. next has the settings after them.
-func requestsFor(next settings.Settings, changes []view.SettingChange) *adminv1.CheckSettingsRequest {
-	req := &adminv1.CheckSettingsRequest{}
-	for _, c := range changes {
-		switch {
-		case c.Action == view.SettingUnchanged, c.Kind == settings.KindGroup:
-		case c.Kind == settings.KindBudget:
-			req.Budgets = &adminv1.SetBudgetsRequest{Budgets: next.Budgets}
-		case c.Kind == settings.KindPolicy:
-			req.Policies = &adminv1.SetPoliciesRequest{Policies: next.Policies}
-		case c.Kind == settings.KindAccess:
-			req.Access = &adminv1.SetAccessRequest{Access: next.Access}
-		case c.Action == view.SettingDeleted:
-			req.Plans = append(req.Plans, &adminv1.SetPlanRequest{Remove: []string{c.Name}})
-		default:
-			p := next.Plans[slices.IndexFunc(next.Plans, func(p settings.Plan) bool { return p.Name == c.Name })]
-			req.Plans = append(req.Plans, &adminv1.SetPlanRequest{File: p.Text, FileName: p.File})
-		}
-	}
-	return req
+func changesSettings(r *adminv1.ApplySettingsResponse) bool {
+	return r.GetAllowsRemovals() || slices.ContainsFunc(r.GetChanges(), func(c *adminv1.SettingChange) bool {
+		return c.GetAction() != view.SettingUnchanged
+	})
 }
 
-// send makes the requests in the order of settings.Kinds. It prints the warnings that the check does not have.
-func (a *app) send(ctx context.Context, c *client.Client, req *adminv1.CheckSettingsRequest) error {
-	if req.GetBudgets() != nil {
-		if _, err := client.Call(ctx, c.SetBudgets, req.GetBudgets()); err != nil {
-			return err
-		}
+// confirmApply shows a dry run, and asks. The warnings come last, next to the question.
+func (a *app) confirmApply(ctx context.Context, preview *adminv1.ApplySettingsResponse) error {
+	fmt.Fprint(a.stderr, a.textOf(view.AppliedOf(preview, true), a.err))
+	a.printWarnings(preview.GetWarnings())
+	if !a.asks {
+		return wrongUsage("confirmation is required, but this is not a terminal", "To delete these without confirmation, use --yes.")
 	}
-	if req.GetPolicies() != nil {
-		r, err := client.Call(ctx, c.SetPolicies, req.GetPolicies())
-		if a.printWarnings(r.GetWarnings()); err != nil {
-			return err
-		}
-	}
-	for _, one := range req.GetPlans() {
-		if _, err := client.Call(ctx, c.SetPlan, one); err != nil {
-			return err
-		}
-	}
-	if req.GetGroups() != nil {
-		if _, err := client.Call(ctx, c.SetGroupConfigs, req.GetGroups()); err != nil {
-			return err
-		}
-	}
-	if req.GetAccess() == nil {
-		return nil
-	}
-	r, err := client.Call(ctx, c.SetAccess, req.GetAccess())
-	a.printWarnings(r.GetWarnings())
-	return err
+	return a.confirm(ctx, "Make these changes?", "nothing was changed")
 }

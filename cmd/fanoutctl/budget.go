@@ -10,9 +10,9 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
-	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/settings"
 	"github.com/fanout-io/fanout/docs/schemas"
 	"github.com/fanout-io/fanout/internal/rules/budget"
+	"github.com/fanout-io/fanout/internal/settings"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"

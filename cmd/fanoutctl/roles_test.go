@@ -61,7 +61,7 @@ func TestRoles_AsDocumented(t *testing.T) {
 			t.Errorf("in %s: -docs/security.md +access.Methods\n%s", group, diff)
 		}
 	}
-	listed := slices.Collect(maps.Values(actions))
+	listed := append(slices.Collect(maps.Values(actions)), "SetGroupConfigs") // apply calls it at older agents
 	for name, m := range access.Methods {
 		needsMore := m.Verb != "" && m.Verb != access.View || m.VerbOf != nil
 		if needsMore != slices.Contains(listed, path.Base(name)) {

@@ -143,9 +143,18 @@ var Methods = map[string]Method{
 	adminService + "SetPlan":        {Agents: Members, Verb: Administer}, // others rely on its gates
 	adminService + "SetAccess":      {Agents: Members, Verb: Administer},
 
+	adminService + "ApplySettings":   {Agents: Members, Verb: Administer, VerbOf: applyVerb},
 	adminService + "CheckSettings":   {Agents: Members, Verb: View},
 	adminService + "GroupConfigs":    {Agents: Members, Verb: View},
 	adminService + "SetGroupConfigs": {Agents: Members, Verb: Administer},
+}
+
+// applyVerb: a dry run shows only what a viewer can read anyway.
+func applyVerb(request any) Verb {
+	if r, ok := request.(interface{ GetDryRun() bool }); ok && r.GetDryRun() {
+		return View
+	}
+	return Administer
 }
 
 // revokeVerb: a user may have roles everywhere, and an administrator may have revoked a site.

@@ -126,7 +126,8 @@ func testActors(t *testing.T) {
 	// The page makes calls for people who logged in.
 	carol := guard.WithLogin(t.Context(), &login.Person{Name: "carol", Expiry: time.Now().Add(time.Hour)})
 	eventually(t, "a call of the page", func() error {
-		_, err := f.hq.guard(guard.Login).Do(carol, adminv1.AdminService_SetPolicies_FullMethodName, &adminv1.SetPoliciesRequest{},
+		_, err := f.hq.guard(guard.Login).Do(carol, adminv1.AdminService_SetPolicies_FullMethodName, &adminv1.SetPoliciesRequest{
+			Policies: []*catalogv1.Policy{{Name: "shop", Repositories: []string{"shop/**"}, Delivery: "staged"}}},
 			func(ctx context.Context, req any) (any, error) {
 				return f.hq.admin.SetPolicies(ctx, req.(*adminv1.SetPoliciesRequest))
 			})
@@ -350,6 +351,11 @@ func (f *actors) actsOnGroups() []act {
 			_, err := c.OverrideRate(ctx, &adminv1.OverrideRateRequest{Group: "hq/gd",
 				Override: &catalogv1.RateOverride{Rate: -1, Until: timestamppb.New(time.Now().Add(time.Hour))}})
 			return cmp.Or(err, named([]*joined{f.gd}, "RateOverridden", "by alice"))
+		}},
+		{method: "ApplySettings", event: "PoliciesSet", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
+			_, err := c.ApplySettings(ctx, &adminv1.ApplySettingsRequest{
+				Policies: []*catalogv1.Policy{{Name: "pay", Repositories: []string{"pay/**"}, Delivery: "staged"}}})
+			return err
 		}},
 		{method: "SetPolicies", event: "PoliciesSet", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.SetPolicies(ctx, &adminv1.SetPoliciesRequest{})

@@ -77,9 +77,9 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 		Refs: a.refs, Explainer: a.explainer, Content: a.content, Fetcher: a.sites.Fetcher,
 		Compare: func(ref catalog.Ref) { a.queue.Add(queue.KeyOf(ref)) },
 	}
-	// These two have locks, which all servers must share.
 	commands := &budgets.Commands{Version: a.Version, Config: a.Config, Node: a.member, Events: a.Events, Logger: a.Logger}
-	releases := new(promotion.Turns)
+	// All servers must share these locks.
+	releases, settings := new(promotion.Turns), new(wait.Lock)
 
 	server := func(base *admin.Base) *admin.Server {
 		groups := &admin.GroupHandlers{Base: base, Publisher: a.publisher}
@@ -91,14 +91,14 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 		planner := &promotion.Planner{
 			Config: a.Config, Env: a.env, Node: a.member, Router: a.router, Registry: a.registry, Content: a.content,
 			Desired: a.desired, Faults: a.faults, Names: a.Names, Publisher: a.publisher, Doctor: a.doctor,
-			Overview: a.overview, Explainer: a.explainer, Events: a.Events,
+			Overview: a.overview, Explainer: a.explainer,
 			Look: publishing.LookAt, Publish: publishing.PublishAt,
 		}
 		return &admin.Server{
 			AccessHandlers: &admin.AccessHandlers{
 				Base: base, Identity: a.Identity, CallLog: a.Calls, Issuer: authority, Groups: groups,
 			},
-			CatalogHandlers: &admin.CatalogHandlers{Base: base, Desired: a.desired, Faults: a.faults},
+			CatalogHandlers: &admin.CatalogHandlers{Base: base, Desired: a.desired},
 			EventHandlers:   &admin.EventHandlers{Base: base},
 			GroupHandlers:   groups,
 			LinkHandlers:    &admin.LinkHandlers{Base: base, Commands: commands, Traffic: a.links},
@@ -109,6 +109,9 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 			},
 			RolloutHandlers: &admin.RolloutHandlers{
 				Base: base, Planner: planner, Releases: releases, Tracer: a.spans(),
+			},
+			SettingsHandlers: &admin.SettingsHandlers{
+				Base: base, Turn: settings, Faults: a.faults, Commands: commands, Promotions: planner, Content: a.content,
 			},
 			SiteHandlers: &admin.SiteHandlers{
 				Base: base, AgentVersion: a.Version, Auditor: a.auditor, Checks: a.doctor, Expiry: a.expiry, Sharing: a.sharing,

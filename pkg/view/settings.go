@@ -18,6 +18,23 @@ type Applied struct {
 	// AllowsRemovals means that the command approves what the settings of groups remove.
 	AllowsRemovals bool          `json:"allowsRemovals"`
 	Effects        []groupEffect `json:"effects"`
+	// Warnings are those of headquarters. Text leaves them out, since they go to stderr.
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+// AppliedOf converts a response.
+func AppliedOf(r *adminv1.ApplySettingsResponse, dryRun bool) Applied {
+	d := Applied{
+		SchemaVersion: SchemaVersion, DryRun: dryRun, AllowsRemovals: r.GetAllowsRemovals(), Warnings: r.GetWarnings(),
+		Effects: EffectsOf(&adminv1.CheckSettingsResponse{Effects: r.GetEffects()}),
+	}
+	for _, c := range r.GetChanges() {
+		d.Changes = append(d.Changes, SettingChange{
+			Kind: c.GetKind(), Name: c.GetName(), Action: c.GetAction(), Position: int(c.GetPosition()),
+			Lines: append([]string{}, c.GetLines()...), Kept: c.GetKept(),
+		})
+	}
+	return d
 }
 
 // groupEffect is what the settings do to the registries of each of some groups.
@@ -73,6 +90,8 @@ type SettingChange struct {
 	Position int `json:"position,omitempty"`
 	// Lines are those of its YAML that go, after "- ", and those that come, after "+ ".
 	Lines []string `json:"lines"`
+	// Kept means that the files lack the document, and that pruning leaves it because of its kind.
+	Kept bool `json:"kept,omitempty"`
 }
 
 // The actions of a SettingChange.
@@ -84,6 +103,13 @@ const (
 	SettingDeleted   = "deleted"
 )
 
+func (c SettingChange) whyKept() string {
+	if c.Kind == "Access" {
+		return "Access stays, although the files lack it: apply never deletes the roles\n"
+	}
+	return fmt.Sprintf("%s %s stays, because the files have no %[1]s; --prune-all deletes it\n", c.Kind, Clean(c.Name))
+}
+
 // Text returns a line for each change. A dry run also shows the lines that differ.
 func (d Applied) Text(Style) string {
 	var b strings.Builder
@@ -92,6 +118,10 @@ func (d Applied) Text(Style) string {
 		will, willBe = "would", "would be "
 	}
 	for _, c := range d.Changes {
+		if c.Kept {
+			b.WriteString(c.whyKept())
+			continue
+		}
 		if c.Action == SettingUnchanged {
 			unchanged++
 			continue

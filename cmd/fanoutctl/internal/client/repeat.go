@@ -88,7 +88,7 @@ func checkCommand(method string) string {
 		return "fanoutctl deletions"
 	case "AddMember", "RemoveMember", "Lead":
 		return "fanoutctl member list"
-	case "SetAccess", "SetBudgets", "SetGroupConfigs", "SetPlan", "SetPolicies":
+	case "ApplySettings", "SetAccess", "SetBudgets", "SetGroupConfigs", "SetPlan", "SetPolicies":
 		return "fanoutctl get"
 	case "OverrideRate":
 		return "fanoutctl links"

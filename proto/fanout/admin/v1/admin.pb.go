@@ -9410,9 +9410,11 @@ type SetPoliciesResponse struct {
 	// policies in their order.
 	Policies []*v11.Policy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
 	// warnings name the patterns that apply to no repository now.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// removed_protections repeats the warnings that the audit log records.
+	RemovedProtections []string `protobuf:"bytes,3,rep,name=removed_protections,json=removedProtections,proto3" json:"removed_protections,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SetPoliciesResponse) Reset() {
@@ -9455,6 +9457,13 @@ func (x *SetPoliciesResponse) GetPolicies() []*v11.Policy {
 func (x *SetPoliciesResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *SetPoliciesResponse) GetRemovedProtections() []string {
+	if x != nil {
+		return x.RemovedProtections
 	}
 	return nil
 }
@@ -9614,9 +9623,11 @@ type SetPlanResponse struct {
 	// unchanged means that the plan was stored before.
 	Unchanged bool `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	// warnings point to likely mistakes in the plan, such as groups that don't exist now.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// removed_protections repeats the warnings that the audit log records.
+	RemovedProtections []string `protobuf:"bytes,4,rep,name=removed_protections,json=removedProtections,proto3" json:"removed_protections,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SetPlanResponse) Reset() {
@@ -9666,6 +9677,13 @@ func (x *SetPlanResponse) GetUnchanged() bool {
 func (x *SetPlanResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *SetPlanResponse) GetRemovedProtections() []string {
+	if x != nil {
+		return x.RemovedProtections
 	}
 	return nil
 }
@@ -9879,9 +9897,11 @@ type SetAccessResponse struct {
 	// access is the table that applies now.
 	Access *v11.Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
 	// warnings name the patterns that match no group or repository now.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// removed_protections repeats the warnings that the audit log records.
+	RemovedProtections []string `protobuf:"bytes,3,rep,name=removed_protections,json=removedProtections,proto3" json:"removed_protections,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SetAccessResponse) Reset() {
@@ -9924,6 +9944,13 @@ func (x *SetAccessResponse) GetAccess() *v11.Access {
 func (x *SetAccessResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *SetAccessResponse) GetRemovedProtections() []string {
+	if x != nil {
+		return x.RemovedProtections
 	}
 	return nil
 }
@@ -10935,6 +10962,389 @@ func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
 	return nil
 }
 
+// ApplySettingsRequest has the documents of some files, those of each kind in their order.
+type ApplySettingsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// budgets are the documents of the kind Budget.
+	Budgets []*v11.Budget `protobuf:"bytes,1,rep,name=budgets,proto3" json:"budgets,omitempty"`
+	// policies are the documents of the kind Policy.
+	Policies []*v11.Policy `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
+	// plans are the documents of the kind Plan.
+	Plans []*PlanDocument `protobuf:"bytes,3,rep,name=plans,proto3" json:"plans,omitempty"`
+	// groups are the documents of the kind Group.
+	Groups []*v11.GroupConfig `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
+	// access replaces the roles and grants. Absent: they stay.
+	Access *v11.Access `protobuf:"bytes,5,opt,name=access,proto3" json:"access,omitempty"`
+	// prune deletes the documents that the request lacks, of the kinds that it has.
+	Prune bool `protobuf:"varint,6,opt,name=prune,proto3" json:"prune,omitempty"`
+	// prune_all deletes the documents that the request lacks, of all kinds except Access.
+	PruneAll bool `protobuf:"varint,7,opt,name=prune_all,json=pruneAll,proto3" json:"prune_all,omitempty"`
+	// allow_removals is as in GroupConfigs.
+	AllowRemovals bool `protobuf:"varint,8,opt,name=allow_removals,json=allowRemovals,proto3" json:"allow_removals,omitempty"`
+	// force is as in SetAccessRequest.
+	Force bool `protobuf:"varint,9,opt,name=force,proto3" json:"force,omitempty"`
+	// dry_run returns the same response or error, and changes nothing. It needs only the role viewer.
+	DryRun bool `protobuf:"varint,10,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// expect is the checksum from a dry run. The call fails with ABORTED if the settings have changed since.
+	// Empty: the documents are merged into the current settings.
+	Expect        string `protobuf:"bytes,11,opt,name=expect,proto3" json:"expect,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ApplySettingsRequest) Reset() {
+	*x = ApplySettingsRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ApplySettingsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ApplySettingsRequest) ProtoMessage() {}
+
+func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ApplySettingsRequest.ProtoReflect.Descriptor instead.
+func (*ApplySettingsRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+}
+
+func (x *ApplySettingsRequest) GetBudgets() []*v11.Budget {
+	if x != nil {
+		return x.Budgets
+	}
+	return nil
+}
+
+func (x *ApplySettingsRequest) GetPolicies() []*v11.Policy {
+	if x != nil {
+		return x.Policies
+	}
+	return nil
+}
+
+func (x *ApplySettingsRequest) GetPlans() []*PlanDocument {
+	if x != nil {
+		return x.Plans
+	}
+	return nil
+}
+
+func (x *ApplySettingsRequest) GetGroups() []*v11.GroupConfig {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *ApplySettingsRequest) GetAccess() *v11.Access {
+	if x != nil {
+		return x.Access
+	}
+	return nil
+}
+
+func (x *ApplySettingsRequest) GetPrune() bool {
+	if x != nil {
+		return x.Prune
+	}
+	return false
+}
+
+func (x *ApplySettingsRequest) GetPruneAll() bool {
+	if x != nil {
+		return x.PruneAll
+	}
+	return false
+}
+
+func (x *ApplySettingsRequest) GetAllowRemovals() bool {
+	if x != nil {
+		return x.AllowRemovals
+	}
+	return false
+}
+
+func (x *ApplySettingsRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
+func (x *ApplySettingsRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *ApplySettingsRequest) GetExpect() string {
+	if x != nil {
+		return x.Expect
+	}
+	return ""
+}
+
+// PlanDocument is a plan as its author wrote it.
+type PlanDocument struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// name must be the name in the file.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// file is one YAML document.
+	File []byte `protobuf:"bytes,2,opt,name=file,proto3" json:"file,omitempty"`
+	// file_name is for messages.
+	FileName      string `protobuf:"bytes,3,opt,name=file_name,json=fileName,proto3" json:"file_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanDocument) Reset() {
+	*x = PlanDocument{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanDocument) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanDocument) ProtoMessage() {}
+
+func (x *PlanDocument) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanDocument.ProtoReflect.Descriptor instead.
+func (*PlanDocument) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+}
+
+func (x *PlanDocument) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PlanDocument) GetFile() []byte {
+	if x != nil {
+		return x.File
+	}
+	return nil
+}
+
+func (x *PlanDocument) GetFileName() string {
+	if x != nil {
+		return x.FileName
+	}
+	return ""
+}
+
+// ApplySettingsResponse says what has changed, or what would change.
+type ApplySettingsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// changes has an entry for each document that exists before or after the call.
+	Changes []*SettingChange `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	// warnings are about removed protections, and about settings that probably do not do what their author meant.
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// removed_protections repeats the warnings that the audit log records.
+	RemovedProtections []string `protobuf:"bytes,3,rep,name=removed_protections,json=removedProtections,proto3" json:"removed_protections,omitempty"`
+	// effects say what the settings of groups change in the registries.
+	Effects []*GroupEffect `protobuf:"bytes,4,rep,name=effects,proto3" json:"effects,omitempty"`
+	// allows_removals means that the call approves removals that were not approved before.
+	AllowsRemovals bool `protobuf:"varint,5,opt,name=allows_removals,json=allowsRemovals,proto3" json:"allows_removals,omitempty"`
+	// checksum identifies the settings before the call.
+	Checksum      string `protobuf:"bytes,6,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ApplySettingsResponse) Reset() {
+	*x = ApplySettingsResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ApplySettingsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ApplySettingsResponse) ProtoMessage() {}
+
+func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ApplySettingsResponse.ProtoReflect.Descriptor instead.
+func (*ApplySettingsResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+}
+
+func (x *ApplySettingsResponse) GetChanges() []*SettingChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *ApplySettingsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *ApplySettingsResponse) GetRemovedProtections() []string {
+	if x != nil {
+		return x.RemovedProtections
+	}
+	return nil
+}
+
+func (x *ApplySettingsResponse) GetEffects() []*GroupEffect {
+	if x != nil {
+		return x.Effects
+	}
+	return nil
+}
+
+func (x *ApplySettingsResponse) GetAllowsRemovals() bool {
+	if x != nil {
+		return x.AllowsRemovals
+	}
+	return false
+}
+
+func (x *ApplySettingsResponse) GetChecksum() string {
+	if x != nil {
+		return x.Checksum
+	}
+	return ""
+}
+
+// SettingChange says what happens to one document.
+type SettingChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// kind is Budget, Policy, Plan, Group or Access.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// name identifies the document among those of its kind.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// action is unchanged, created, changed, moved or deleted.
+	Action string `protobuf:"bytes,3,opt,name=action,proto3" json:"action,omitempty"`
+	// position is the place in the order of precedence, from 1. 0: the document has none.
+	Position uint32 `protobuf:"varint,4,opt,name=position,proto3" json:"position,omitempty"`
+	// lines are those of its YAML that go, after "- ", and those that come, after "+ ".
+	Lines []string `protobuf:"bytes,5,rep,name=lines,proto3" json:"lines,omitempty"`
+	// kept means that the request prunes and lacks the document, which stays because of its kind.
+	Kept          bool `protobuf:"varint,6,opt,name=kept,proto3" json:"kept,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettingChange) Reset() {
+	*x = SettingChange{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettingChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettingChange) ProtoMessage() {}
+
+func (x *SettingChange) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettingChange.ProtoReflect.Descriptor instead.
+func (*SettingChange) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+}
+
+func (x *SettingChange) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *SettingChange) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SettingChange) GetAction() string {
+	if x != nil {
+		return x.Action
+	}
+	return ""
+}
+
+func (x *SettingChange) GetPosition() uint32 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
+}
+
+func (x *SettingChange) GetLines() []string {
+	if x != nil {
+		return x.Lines
+	}
+	return nil
+}
+
+func (x *SettingChange) GetKept() bool {
+	if x != nil {
+		return x.Kept
+	}
+	return false
+}
+
 // CheckSettingsRequest has the requests that a client is about to send. Each may be absent.
 type CheckSettingsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -10954,7 +11364,7 @@ type CheckSettingsRequest struct {
 
 func (x *CheckSettingsRequest) Reset() {
 	*x = CheckSettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10966,7 +11376,7 @@ func (x *CheckSettingsRequest) String() string {
 func (*CheckSettingsRequest) ProtoMessage() {}
 
 func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10979,7 +11389,7 @@ func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsRequest.ProtoReflect.Descriptor instead.
 func (*CheckSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *CheckSettingsRequest) GetBudgets() *SetBudgetsRequest {
@@ -11030,7 +11440,7 @@ type CheckSettingsResponse struct {
 
 func (x *CheckSettingsResponse) Reset() {
 	*x = CheckSettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11042,7 +11452,7 @@ func (x *CheckSettingsResponse) String() string {
 func (*CheckSettingsResponse) ProtoMessage() {}
 
 func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11055,7 +11465,7 @@ func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsResponse.ProtoReflect.Descriptor instead.
 func (*CheckSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *CheckSettingsResponse) GetWarnings() []string {
@@ -11093,7 +11503,7 @@ type GroupEffect struct {
 
 func (x *GroupEffect) Reset() {
 	*x = GroupEffect{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11105,7 +11515,7 @@ func (x *GroupEffect) String() string {
 func (*GroupEffect) ProtoMessage() {}
 
 func (x *GroupEffect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11118,7 +11528,7 @@ func (x *GroupEffect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupEffect.ProtoReflect.Descriptor instead.
 func (*GroupEffect) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *GroupEffect) GetGroups() []string {
@@ -11172,7 +11582,7 @@ type GroupConfigsRequest struct {
 
 func (x *GroupConfigsRequest) Reset() {
 	*x = GroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11184,7 +11594,7 @@ func (x *GroupConfigsRequest) String() string {
 func (*GroupConfigsRequest) ProtoMessage() {}
 
 func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11197,7 +11607,7 @@ func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*GroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 // GroupConfigsResponse has the agent's copy of the settings of groups.
@@ -11211,7 +11621,7 @@ type GroupConfigsResponse struct {
 
 func (x *GroupConfigsResponse) Reset() {
 	*x = GroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11223,7 +11633,7 @@ func (x *GroupConfigsResponse) String() string {
 func (*GroupConfigsResponse) ProtoMessage() {}
 
 func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11236,7 +11646,7 @@ func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*GroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *GroupConfigsResponse) GetConfigs() *v11.GroupConfigs {
@@ -11257,7 +11667,7 @@ type SetGroupConfigsRequest struct {
 
 func (x *SetGroupConfigsRequest) Reset() {
 	*x = SetGroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11269,7 +11679,7 @@ func (x *SetGroupConfigsRequest) String() string {
 func (*SetGroupConfigsRequest) ProtoMessage() {}
 
 func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11282,7 +11692,7 @@ func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *SetGroupConfigsRequest) GetConfigs() *v11.GroupConfigs {
@@ -11292,16 +11702,18 @@ func (x *SetGroupConfigsRequest) GetConfigs() *v11.GroupConfigs {
 	return nil
 }
 
-// SetGroupConfigsResponse is empty.
+// SetGroupConfigsResponse means that the settings are stored.
 type SetGroupConfigsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// removed_protections are the warnings that the audit log records.
+	RemovedProtections []string `protobuf:"bytes,1,rep,name=removed_protections,json=removedProtections,proto3" json:"removed_protections,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SetGroupConfigsResponse) Reset() {
 	*x = SetGroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11313,7 +11725,7 @@ func (x *SetGroupConfigsResponse) String() string {
 func (*SetGroupConfigsResponse) ProtoMessage() {}
 
 func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11326,7 +11738,14 @@ func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+}
+
+func (x *SetGroupConfigsResponse) GetRemovedProtections() []string {
+	if x != nil {
+		return x.RemovedProtections
+	}
+	return nil
 }
 
 // GroupValue is one key of a group's settings.
@@ -11346,7 +11765,7 @@ type GroupValue struct {
 
 func (x *GroupValue) Reset() {
 	*x = GroupValue{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11358,7 +11777,7 @@ func (x *GroupValue) String() string {
 func (*GroupValue) ProtoMessage() {}
 
 func (x *GroupValue) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11371,7 +11790,7 @@ func (x *GroupValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupValue.ProtoReflect.Descriptor instead.
 func (*GroupValue) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *GroupValue) GetKey() string {
@@ -11417,7 +11836,7 @@ type SetBudgetsRequest struct {
 
 func (x *SetBudgetsRequest) Reset() {
 	*x = SetBudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11429,7 +11848,7 @@ func (x *SetBudgetsRequest) String() string {
 func (*SetBudgetsRequest) ProtoMessage() {}
 
 func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11442,7 +11861,7 @@ func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
 func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
@@ -11472,14 +11891,16 @@ type SetBudgetsResponse struct {
 	// budgets are in the order in which they are tried.
 	Budgets []*v11.Budget `protobuf:"bytes,1,rep,name=budgets,proto3" json:"budgets,omitempty"`
 	// warnings describe budgets that may not do what their author meant.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// removed_protections repeats the warnings that the audit log records.
+	RemovedProtections []string `protobuf:"bytes,3,rep,name=removed_protections,json=removedProtections,proto3" json:"removed_protections,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SetBudgetsResponse) Reset() {
 	*x = SetBudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11491,7 +11912,7 @@ func (x *SetBudgetsResponse) String() string {
 func (*SetBudgetsResponse) ProtoMessage() {}
 
 func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11504,7 +11925,7 @@ func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
 func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
@@ -11517,6 +11938,13 @@ func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
 func (x *SetBudgetsResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *SetBudgetsResponse) GetRemovedProtections() []string {
+	if x != nil {
+		return x.RemovedProtections
 	}
 	return nil
 }
@@ -11534,7 +11962,7 @@ type OverrideRateRequest struct {
 
 func (x *OverrideRateRequest) Reset() {
 	*x = OverrideRateRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11546,7 +11974,7 @@ func (x *OverrideRateRequest) String() string {
 func (*OverrideRateRequest) ProtoMessage() {}
 
 func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11559,7 +11987,7 @@ func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
 func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *OverrideRateRequest) GetGroup() string {
@@ -11589,7 +12017,7 @@ type OverrideRateResponse struct {
 
 func (x *OverrideRateResponse) Reset() {
 	*x = OverrideRateResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11601,7 +12029,7 @@ func (x *OverrideRateResponse) String() string {
 func (*OverrideRateResponse) ProtoMessage() {}
 
 func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11614,7 +12042,7 @@ func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
 func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *OverrideRateResponse) GetGroup() string {
@@ -11646,7 +12074,7 @@ type LinksRequest struct {
 
 func (x *LinksRequest) Reset() {
 	*x = LinksRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11658,7 +12086,7 @@ func (x *LinksRequest) String() string {
 func (*LinksRequest) ProtoMessage() {}
 
 func (x *LinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11671,7 +12099,7 @@ func (x *LinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
 func (*LinksRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *LinksRequest) GetGroup() string {
@@ -11710,7 +12138,7 @@ type LinksResponse struct {
 
 func (x *LinksResponse) Reset() {
 	*x = LinksResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11722,7 +12150,7 @@ func (x *LinksResponse) String() string {
 func (*LinksResponse) ProtoMessage() {}
 
 func (x *LinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11735,7 +12163,7 @@ func (x *LinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
 func (*LinksResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
@@ -11802,7 +12230,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11814,7 +12242,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11827,7 +12255,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *Link) GetGroup() string {
@@ -11972,7 +12400,7 @@ type LinkBudget struct {
 
 func (x *LinkBudget) Reset() {
 	*x = LinkBudget{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11984,7 +12412,7 @@ func (x *LinkBudget) String() string {
 func (*LinkBudget) ProtoMessage() {}
 
 func (x *LinkBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11997,7 +12425,7 @@ func (x *LinkBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
 func (*LinkBudget) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *LinkBudget) GetName() string {
@@ -12066,7 +12494,7 @@ type LinkBacklog struct {
 
 func (x *LinkBacklog) Reset() {
 	*x = LinkBacklog{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12078,7 +12506,7 @@ func (x *LinkBacklog) String() string {
 func (*LinkBacklog) ProtoMessage() {}
 
 func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12091,7 +12519,7 @@ func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
 func (*LinkBacklog) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *LinkBacklog) GetPriority() v12.Priority {
@@ -12137,7 +12565,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12149,7 +12577,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12162,7 +12590,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *LinkSample) GetStart() *timestamppb.Timestamp {
@@ -12205,7 +12633,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12217,7 +12645,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12283,7 +12711,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12295,7 +12723,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13107,21 +13535,23 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x12SetPoliciesRequest\x125\n" +
 	"\bpolicies\x18\x01 \x03(\v2\x19.fanout.catalog.v1.PolicyR\bpolicies\x12\x16\n" +
 	"\x06upsert\x18\x02 \x01(\bR\x06upsert\x12\x16\n" +
-	"\x06remove\x18\x03 \x03(\tR\x06remove\"h\n" +
+	"\x06remove\x18\x03 \x03(\tR\x06remove\"\x99\x01\n" +
 	"\x13SetPoliciesResponse\x125\n" +
 	"\bpolicies\x18\x01 \x03(\v2\x19.fanout.catalog.v1.PolicyR\bpolicies\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x0e\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12/\n" +
+	"\x13removed_protections\x18\x03 \x03(\tR\x12removedProtections\"\x0e\n" +
 	"\fPlansRequest\"D\n" +
 	"\rPlansResponse\x123\n" +
 	"\x05plans\x18\x01 \x03(\v2\x1d.fanout.catalog.v1.StoredPlanR\x05plans\"Y\n" +
 	"\x0eSetPlanRequest\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\fR\x04file\x12\x1b\n" +
 	"\tfile_name\x18\x02 \x01(\tR\bfileName\x12\x16\n" +
-	"\x06remove\x18\x03 \x03(\tR\x06remove\"\x80\x01\n" +
+	"\x06remove\x18\x03 \x03(\tR\x06remove\"\xb1\x01\n" +
 	"\x0fSetPlanResponse\x123\n" +
 	"\x05plans\x18\x01 \x03(\v2\x1d.fanout.catalog.v1.StoredPlanR\x05plans\x12\x1c\n" +
 	"\tunchanged\x18\x02 \x01(\bR\tunchanged\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\x0f\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12/\n" +
+	"\x13removed_protections\x18\x04 \x03(\tR\x12removedProtections\"\x0f\n" +
 	"\rAccessRequest\"[\n" +
 	"\x0eAccessResponse\x121\n" +
 	"\x06access\x18\x01 \x01(\v2\x19.fanout.catalog.v1.AccessR\x06access\x12\x16\n" +
@@ -13131,10 +13561,11 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\tclient_id\x18\x02 \x01(\tR\bclientId\"[\n" +
 	"\x10SetAccessRequest\x121\n" +
 	"\x06access\x18\x01 \x01(\v2\x19.fanout.catalog.v1.AccessR\x06access\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"b\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\x93\x01\n" +
 	"\x11SetAccessResponse\x121\n" +
 	"\x06access\x18\x01 \x01(\v2\x19.fanout.catalog.v1.AccessR\x06access\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"z\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12/\n" +
+	"\x13removed_protections\x18\x03 \x03(\tR\x12removedProtections\"z\n" +
 	"\fCallsRequest\x120\n" +
 	"\x05since\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x10\n" +
@@ -13202,7 +13633,38 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x13DeleteTokenResponse\"\x10\n" +
 	"\x0eBudgetsRequest\"F\n" +
 	"\x0fBudgetsResponse\x123\n" +
-	"\abudgets\x18\x01 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\"\xc8\x02\n" +
+	"\abudgets\x18\x01 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\"\xc3\x03\n" +
+	"\x14ApplySettingsRequest\x123\n" +
+	"\abudgets\x18\x01 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\x125\n" +
+	"\bpolicies\x18\x02 \x03(\v2\x19.fanout.catalog.v1.PolicyR\bpolicies\x123\n" +
+	"\x05plans\x18\x03 \x03(\v2\x1d.fanout.admin.v1.PlanDocumentR\x05plans\x126\n" +
+	"\x06groups\x18\x04 \x03(\v2\x1e.fanout.catalog.v1.GroupConfigR\x06groups\x121\n" +
+	"\x06access\x18\x05 \x01(\v2\x19.fanout.catalog.v1.AccessR\x06access\x12\x14\n" +
+	"\x05prune\x18\x06 \x01(\bR\x05prune\x12\x1b\n" +
+	"\tprune_all\x18\a \x01(\bR\bpruneAll\x12%\n" +
+	"\x0eallow_removals\x18\b \x01(\bR\rallowRemovals\x12\x14\n" +
+	"\x05force\x18\t \x01(\bR\x05force\x12\x17\n" +
+	"\adry_run\x18\n" +
+	" \x01(\bR\x06dryRun\x12\x16\n" +
+	"\x06expect\x18\v \x01(\tR\x06expect\"S\n" +
+	"\fPlanDocument\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04file\x18\x02 \x01(\fR\x04file\x12\x1b\n" +
+	"\tfile_name\x18\x03 \x01(\tR\bfileName\"\x9b\x02\n" +
+	"\x15ApplySettingsResponse\x128\n" +
+	"\achanges\x18\x01 \x03(\v2\x1e.fanout.admin.v1.SettingChangeR\achanges\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12/\n" +
+	"\x13removed_protections\x18\x03 \x03(\tR\x12removedProtections\x126\n" +
+	"\aeffects\x18\x04 \x03(\v2\x1c.fanout.admin.v1.GroupEffectR\aeffects\x12'\n" +
+	"\x0fallows_removals\x18\x05 \x01(\bR\x0eallowsRemovals\x12\x1a\n" +
+	"\bchecksum\x18\x06 \x01(\tR\bchecksum\"\x95\x01\n" +
+	"\rSettingChange\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
+	"\x06action\x18\x03 \x01(\tR\x06action\x12\x1a\n" +
+	"\bposition\x18\x04 \x01(\rR\bposition\x12\x14\n" +
+	"\x05lines\x18\x05 \x03(\tR\x05lines\x12\x12\n" +
+	"\x04kept\x18\x06 \x01(\bR\x04kept\"\xc8\x02\n" +
 	"\x14CheckSettingsRequest\x12<\n" +
 	"\abudgets\x18\x01 \x01(\v2\".fanout.admin.v1.SetBudgetsRequestR\abudgets\x12?\n" +
 	"\bpolicies\x18\x02 \x01(\v2#.fanout.admin.v1.SetPoliciesRequestR\bpolicies\x125\n" +
@@ -13223,8 +13685,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x14GroupConfigsResponse\x129\n" +
 	"\aconfigs\x18\x01 \x01(\v2\x1f.fanout.catalog.v1.GroupConfigsR\aconfigs\"S\n" +
 	"\x16SetGroupConfigsRequest\x129\n" +
-	"\aconfigs\x18\x01 \x01(\v2\x1f.fanout.catalog.v1.GroupConfigsR\aconfigs\"\x19\n" +
-	"\x17SetGroupConfigsResponse\"b\n" +
+	"\aconfigs\x18\x01 \x01(\v2\x1f.fanout.catalog.v1.GroupConfigsR\aconfigs\"J\n" +
+	"\x17SetGroupConfigsResponse\x12/\n" +
+	"\x13removed_protections\x18\x01 \x03(\tR\x12removedProtections\"b\n" +
 	"\n" +
 	"GroupValue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -13234,10 +13697,11 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x11SetBudgetsRequest\x123\n" +
 	"\abudgets\x18\x01 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\x12\x16\n" +
 	"\x06upsert\x18\x02 \x01(\bR\x06upsert\x12\x16\n" +
-	"\x06remove\x18\x03 \x03(\tR\x06remove\"e\n" +
+	"\x06remove\x18\x03 \x03(\tR\x06remove\"\x96\x01\n" +
 	"\x12SetBudgetsResponse\x123\n" +
 	"\abudgets\x18\x01 \x03(\v2\x19.fanout.catalog.v1.BudgetR\abudgets\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"h\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12/\n" +
+	"\x13removed_protections\x18\x03 \x03(\tR\x12removedProtections\"h\n" +
 	"\x13OverrideRateRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12;\n" +
 	"\boverride\x18\x02 \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\boverride\"i\n" +
@@ -13297,7 +13761,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"LinkSample\x120\n" +
 	"\x05start\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05start\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x16\n" +
-	"\x06budget\x18\x03 \x01(\x03R\x06budget2\xe9%\n" +
+	"\x06budget\x18\x03 \x01(\x03R\x06budget2\xc9&\n" +
 	"\fAdminService\x12N\n" +
 	"\aPublish\x12\x1f.fanout.admin.v1.PublishRequest\x1a .fanout.admin.v1.PublishResponse0\x01\x12E\n" +
 	"\x04Tree\x12\x1c.fanout.admin.v1.TreeRequest\x1a\x1d.fanout.admin.v1.TreeResponse0\x01\x12H\n" +
@@ -13309,6 +13773,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\aBudgets\x12\x1f.fanout.admin.v1.BudgetsRequest\x1a .fanout.admin.v1.BudgetsResponse\x12[\n" +
 	"\fGroupConfigs\x12$.fanout.admin.v1.GroupConfigsRequest\x1a%.fanout.admin.v1.GroupConfigsResponse\x12d\n" +
 	"\x0fSetGroupConfigs\x12'.fanout.admin.v1.SetGroupConfigsRequest\x1a(.fanout.admin.v1.SetGroupConfigsResponse\x12^\n" +
+	"\rApplySettings\x12%.fanout.admin.v1.ApplySettingsRequest\x1a&.fanout.admin.v1.ApplySettingsResponse\x12^\n" +
 	"\rCheckSettings\x12%.fanout.admin.v1.CheckSettingsRequest\x1a&.fanout.admin.v1.CheckSettingsResponse\x12U\n" +
 	"\n" +
 	"SetBudgets\x12\".fanout.admin.v1.SetBudgetsRequest\x1a#.fanout.admin.v1.SetBudgetsResponse\x12[\n" +
@@ -13371,7 +13836,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 157)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 161)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*ProbeRegistryRequest)(nil),      // 0: fanout.admin.v1.ProbeRegistryRequest
 	(*ProbeRegistryResponse)(nil),     // 1: fanout.admin.v1.ProbeRegistryResponse
@@ -13507,354 +13972,368 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*DeleteTokenResponse)(nil),       // 131: fanout.admin.v1.DeleteTokenResponse
 	(*BudgetsRequest)(nil),            // 132: fanout.admin.v1.BudgetsRequest
 	(*BudgetsResponse)(nil),           // 133: fanout.admin.v1.BudgetsResponse
-	(*CheckSettingsRequest)(nil),      // 134: fanout.admin.v1.CheckSettingsRequest
-	(*CheckSettingsResponse)(nil),     // 135: fanout.admin.v1.CheckSettingsResponse
-	(*GroupEffect)(nil),               // 136: fanout.admin.v1.GroupEffect
-	(*GroupConfigsRequest)(nil),       // 137: fanout.admin.v1.GroupConfigsRequest
-	(*GroupConfigsResponse)(nil),      // 138: fanout.admin.v1.GroupConfigsResponse
-	(*SetGroupConfigsRequest)(nil),    // 139: fanout.admin.v1.SetGroupConfigsRequest
-	(*SetGroupConfigsResponse)(nil),   // 140: fanout.admin.v1.SetGroupConfigsResponse
-	(*GroupValue)(nil),                // 141: fanout.admin.v1.GroupValue
-	(*SetBudgetsRequest)(nil),         // 142: fanout.admin.v1.SetBudgetsRequest
-	(*SetBudgetsResponse)(nil),        // 143: fanout.admin.v1.SetBudgetsResponse
-	(*OverrideRateRequest)(nil),       // 144: fanout.admin.v1.OverrideRateRequest
-	(*OverrideRateResponse)(nil),      // 145: fanout.admin.v1.OverrideRateResponse
-	(*LinksRequest)(nil),              // 146: fanout.admin.v1.LinksRequest
-	(*LinksResponse)(nil),             // 147: fanout.admin.v1.LinksResponse
-	(*Link)(nil),                      // 148: fanout.admin.v1.Link
-	(*LinkBudget)(nil),                // 149: fanout.admin.v1.LinkBudget
-	(*LinkBacklog)(nil),               // 150: fanout.admin.v1.LinkBacklog
-	(*LinkSample)(nil),                // 151: fanout.admin.v1.LinkSample
-	nil,                               // 152: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                               // 153: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),         // 154: fanout.admin.v1.VersionChange.Now
-	nil,                               // 155: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*SetFreezeResponse_Shorter)(nil), // 156: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*v1.Trouble)(nil),                // 157: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),       // 158: google.protobuf.Duration
-	(*v11.Descriptor)(nil),            // 159: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 160: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                 // 161: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),             // 162: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),         // 163: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                // 164: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                   // 165: fanout.tree.v1.Disk
-	(*v1.Shadow)(nil),                 // 166: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),           // 167: fanout.tree.v1.RegistryName
-	(*v1.BlobProgress)(nil),           // 168: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 169: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 170: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 171: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 172: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 173: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 174: fanout.catalog.v1.KeepRule
-	(*v11.Partial)(nil),               // 175: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 176: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 177: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 178: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 179: fanout.catalog.v1.FreezeException
-	(*v11.JoinToken)(nil),             // 180: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 181: fanout.catalog.v1.Budget
-	(*v11.GroupConfigs)(nil),          // 182: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 183: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 184: fanout.transfer.v1.Priority
+	(*ApplySettingsRequest)(nil),      // 134: fanout.admin.v1.ApplySettingsRequest
+	(*PlanDocument)(nil),              // 135: fanout.admin.v1.PlanDocument
+	(*ApplySettingsResponse)(nil),     // 136: fanout.admin.v1.ApplySettingsResponse
+	(*SettingChange)(nil),             // 137: fanout.admin.v1.SettingChange
+	(*CheckSettingsRequest)(nil),      // 138: fanout.admin.v1.CheckSettingsRequest
+	(*CheckSettingsResponse)(nil),     // 139: fanout.admin.v1.CheckSettingsResponse
+	(*GroupEffect)(nil),               // 140: fanout.admin.v1.GroupEffect
+	(*GroupConfigsRequest)(nil),       // 141: fanout.admin.v1.GroupConfigsRequest
+	(*GroupConfigsResponse)(nil),      // 142: fanout.admin.v1.GroupConfigsResponse
+	(*SetGroupConfigsRequest)(nil),    // 143: fanout.admin.v1.SetGroupConfigsRequest
+	(*SetGroupConfigsResponse)(nil),   // 144: fanout.admin.v1.SetGroupConfigsResponse
+	(*GroupValue)(nil),                // 145: fanout.admin.v1.GroupValue
+	(*SetBudgetsRequest)(nil),         // 146: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),        // 147: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),       // 148: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),      // 149: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),              // 150: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),             // 151: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                      // 152: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                // 153: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),               // 154: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                // 155: fanout.admin.v1.LinkSample
+	nil,                               // 156: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                               // 157: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),         // 158: fanout.admin.v1.VersionChange.Now
+	nil,                               // 159: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*SetFreezeResponse_Shorter)(nil), // 160: fanout.admin.v1.SetFreezeResponse.Shorter
+	(*v1.Trouble)(nil),                // 161: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),       // 162: google.protobuf.Duration
+	(*v11.Descriptor)(nil),            // 163: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 164: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                 // 165: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),             // 166: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),         // 167: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                // 168: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                   // 169: fanout.tree.v1.Disk
+	(*v1.Shadow)(nil),                 // 170: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),           // 171: fanout.tree.v1.RegistryName
+	(*v1.BlobProgress)(nil),           // 172: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 173: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 174: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 175: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 176: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 177: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 178: fanout.catalog.v1.KeepRule
+	(*v11.Partial)(nil),               // 179: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 180: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 181: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 182: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 183: fanout.catalog.v1.FreezeException
+	(*v11.JoinToken)(nil),             // 184: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 185: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),           // 186: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),          // 187: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 188: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 189: fanout.transfer.v1.Priority
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
 	2,   // 1: fanout.admin.v1.ProbeRegistryResponse.member:type_name -> fanout.admin.v1.RegistryUser
 	7,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	157, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	158, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	161, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	162, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	9,   // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
 	17,  // 6: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	159, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	159, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	160, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	160, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	163, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	163, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	164, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	164, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 11: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	161, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	162, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	163, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	160, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	165, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	166, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	167, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	164, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	14,  // 16: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	160, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	152, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	164, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	160, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
-	160, // 21: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	165, // 22: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	165, // 23: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	160, // 24: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	160, // 25: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	157, // 26: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	160, // 27: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	166, // 28: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	167, // 29: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	160, // 30: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	160, // 31: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	164, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	156, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	168, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	164, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	164, // 21: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	169, // 22: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	169, // 23: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	164, // 24: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	164, // 25: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	161, // 26: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	164, // 27: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	170, // 28: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	171, // 29: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	164, // 30: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	164, // 31: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	17,  // 32: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	161, // 33: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	162, // 34: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	163, // 35: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	160, // 36: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	160, // 37: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	157, // 38: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	160, // 39: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	165, // 33: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	166, // 34: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	167, // 35: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	164, // 36: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	164, // 37: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	161, // 38: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	164, // 39: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
 	20,  // 40: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
 	17,  // 41: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	157, // 42: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	160, // 43: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	161, // 42: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	164, // 43: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
 	23,  // 44: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	162, // 45: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	160, // 46: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	160, // 47: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	157, // 48: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	168, // 49: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	160, // 50: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	160, // 51: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	166, // 45: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	164, // 46: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	164, // 47: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	161, // 48: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	172, // 49: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	164, // 50: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	164, // 51: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
 	24,  // 52: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	160, // 53: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	160, // 54: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	164, // 53: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	164, // 54: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
 	27,  // 55: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	28,  // 56: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	160, // 57: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	160, // 58: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	164, // 57: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	164, // 58: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 59: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	169, // 60: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	173, // 60: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
 	13,  // 61: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
 	19,  // 62: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	170, // 63: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	174, // 63: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
 	17,  // 64: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
 	50,  // 65: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	171, // 66: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	172, // 67: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	175, // 66: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	176, // 67: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
 	34,  // 68: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
 	37,  // 69: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
 	27,  // 70: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	170, // 71: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	173, // 72: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	174, // 73: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	141, // 74: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	160, // 75: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	160, // 76: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	160, // 77: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	160, // 78: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	174, // 71: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	177, // 72: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	178, // 73: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	145, // 74: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	164, // 75: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	164, // 76: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	164, // 77: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	164, // 78: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
 	37,  // 79: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	160, // 80: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	160, // 81: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	160, // 82: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	160, // 83: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	160, // 84: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	164, // 80: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	164, // 81: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	164, // 82: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	164, // 83: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	164, // 84: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
 	43,  // 85: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
 	93,  // 86: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	50,  // 87: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
 	51,  // 88: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
 	51,  // 89: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	160, // 90: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	164, // 90: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
 	51,  // 91: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	160, // 92: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	164, // 92: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
 	57,  // 93: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
 	56,  // 94: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	160, // 95: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	164, // 95: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
 	37,  // 96: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
 	37,  // 97: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	173, // 98: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	169, // 99: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	169, // 100: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	175, // 101: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	169, // 102: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	177, // 98: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	173, // 99: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	173, // 100: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	179, // 101: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	173, // 102: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
 	80,  // 103: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
 	81,  // 104: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
 	82,  // 105: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
 	83,  // 106: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
 	87,  // 107: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	153, // 108: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	157, // 108: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
 	86,  // 109: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	176, // 110: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	171, // 111: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	180, // 110: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	175, // 111: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
 	94,  // 112: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
 	92,  // 113: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
 	93,  // 114: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	90,  // 115: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	160, // 116: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	164, // 116: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
 	91,  // 117: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	154, // 118: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	160, // 119: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	158, // 118: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	164, // 119: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
 	87,  // 120: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
 	98,  // 121: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
 	87,  // 122: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	171, // 123: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	160, // 124: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	175, // 123: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	164, // 124: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
 	102, // 125: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	155, // 126: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	159, // 126: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
 	17,  // 127: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	171, // 128: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	172, // 129: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	172, // 130: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	172, // 131: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	177, // 132: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	177, // 133: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	178, // 134: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	178, // 135: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	178, // 136: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	160, // 137: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	160, // 138: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	160, // 139: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	179, // 140: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	164, // 141: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	156, // 142: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	158, // 143: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	158, // 144: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	180, // 145: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	180, // 146: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	181, // 147: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	142, // 148: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	107, // 149: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	111, // 150: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	116, // 151: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	139, // 152: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	136, // 153: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	182, // 154: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	182, // 155: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	181, // 156: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	181, // 157: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	183, // 158: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	183, // 159: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	160, // 160: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	148, // 161: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	28,  // 162: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	149, // 163: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	149, // 164: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	150, // 165: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	151, // 166: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	160, // 167: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	183, // 168: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	184, // 169: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	160, // 170: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	160, // 171: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	91,  // 172: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	160, // 173: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	8,   // 174: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 175: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	15,  // 176: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	18,  // 177: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	21,  // 178: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	25,  // 179: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	146, // 180: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	132, // 181: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	137, // 182: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	139, // 183: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	134, // 184: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	142, // 185: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	144, // 186: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	29,  // 187: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	31,  // 188: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	33,  // 189: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	35,  // 190: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	38,  // 191: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	42,  // 192: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	44,  // 193: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	46,  // 194: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	48,  // 195: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	52,  // 196: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	54,  // 197: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	58,  // 198: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	60,  // 199: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	62,  // 200: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	64,  // 201: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	68,  // 202: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	66,  // 203: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	70,  // 204: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	72,  // 205: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	74,  // 206: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	40,  // 207: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	88,  // 208: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	100, // 209: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	103, // 210: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	105, // 211: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	107, // 212: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	109, // 213: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	111, // 214: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	113, // 215: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	116, // 216: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	118, // 217: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	122, // 218: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	124, // 219: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	126, // 220: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	128, // 221: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	130, // 222: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	120, // 223: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	76,  // 224: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	78,  // 225: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	84,  // 226: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	97,  // 227: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	95,  // 228: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 229: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 230: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 231: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	10,  // 232: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 233: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	16,  // 234: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	19,  // 235: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	22,  // 236: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	26,  // 237: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	147, // 238: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	133, // 239: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	138, // 240: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	140, // 241: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	135, // 242: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	143, // 243: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	145, // 244: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	30,  // 245: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	32,  // 246: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	34,  // 247: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	36,  // 248: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	39,  // 249: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	43,  // 250: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	45,  // 251: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	47,  // 252: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	49,  // 253: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	53,  // 254: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	55,  // 255: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	59,  // 256: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	61,  // 257: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	63,  // 258: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	65,  // 259: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	69,  // 260: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	67,  // 261: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	71,  // 262: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	73,  // 263: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	75,  // 264: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	41,  // 265: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	89,  // 266: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	101, // 267: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	104, // 268: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	106, // 269: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	108, // 270: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	110, // 271: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	112, // 272: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	114, // 273: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	117, // 274: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	119, // 275: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	123, // 276: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	125, // 277: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	127, // 278: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	129, // 279: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	131, // 280: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	121, // 281: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	77,  // 282: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	79,  // 283: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	85,  // 284: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	99,  // 285: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	96,  // 286: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 287: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 288: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 289: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	232, // [232:290] is the sub-list for method output_type
-	174, // [174:232] is the sub-list for method input_type
-	174, // [174:174] is the sub-list for extension type_name
-	174, // [174:174] is the sub-list for extension extendee
-	0,   // [0:174] is the sub-list for field type_name
+	175, // 128: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	176, // 129: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	176, // 130: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	176, // 131: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	181, // 132: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	181, // 133: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	182, // 134: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	182, // 135: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	182, // 136: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	164, // 137: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	164, // 138: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	164, // 139: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	183, // 140: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	168, // 141: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	160, // 142: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	162, // 143: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	162, // 144: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	184, // 145: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	184, // 146: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	185, // 147: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	185, // 148: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	176, // 149: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	135, // 150: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	186, // 151: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	182, // 152: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	137, // 153: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	140, // 154: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	146, // 155: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	107, // 156: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	111, // 157: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	116, // 158: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	143, // 159: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	140, // 160: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	187, // 161: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	187, // 162: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	185, // 163: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	185, // 164: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	188, // 165: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	188, // 166: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	164, // 167: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	152, // 168: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	28,  // 169: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	153, // 170: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	153, // 171: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	154, // 172: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	155, // 173: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	164, // 174: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	188, // 175: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	189, // 176: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	164, // 177: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	164, // 178: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	91,  // 179: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	164, // 180: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	8,   // 181: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 182: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	15,  // 183: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	18,  // 184: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	21,  // 185: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	25,  // 186: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	150, // 187: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	132, // 188: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	141, // 189: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	143, // 190: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	134, // 191: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	138, // 192: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	146, // 193: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	148, // 194: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	29,  // 195: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	31,  // 196: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	33,  // 197: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	35,  // 198: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	38,  // 199: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	42,  // 200: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	44,  // 201: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	46,  // 202: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	48,  // 203: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	52,  // 204: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	54,  // 205: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	58,  // 206: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	60,  // 207: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	62,  // 208: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	64,  // 209: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	68,  // 210: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	66,  // 211: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	70,  // 212: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	72,  // 213: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	74,  // 214: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	40,  // 215: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	88,  // 216: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	100, // 217: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	103, // 218: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	105, // 219: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	107, // 220: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	109, // 221: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	111, // 222: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	113, // 223: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	116, // 224: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	118, // 225: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	122, // 226: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	124, // 227: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	126, // 228: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	128, // 229: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	130, // 230: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	120, // 231: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	76,  // 232: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	78,  // 233: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	84,  // 234: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	97,  // 235: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	95,  // 236: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 237: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 238: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 239: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	10,  // 240: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 241: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	16,  // 242: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	19,  // 243: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	22,  // 244: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	26,  // 245: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	151, // 246: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	133, // 247: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	142, // 248: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	144, // 249: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	136, // 250: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	139, // 251: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	147, // 252: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	149, // 253: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	30,  // 254: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	32,  // 255: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	34,  // 256: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	36,  // 257: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	39,  // 258: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	43,  // 259: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	45,  // 260: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	47,  // 261: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	49,  // 262: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	53,  // 263: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	55,  // 264: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	59,  // 265: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	61,  // 266: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	63,  // 267: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	65,  // 268: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	69,  // 269: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	67,  // 270: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	71,  // 271: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	73,  // 272: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	75,  // 273: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	41,  // 274: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	89,  // 275: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	101, // 276: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	104, // 277: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	106, // 278: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	108, // 279: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	110, // 280: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	112, // 281: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	114, // 282: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	117, // 283: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	119, // 284: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	123, // 285: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	125, // 286: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	127, // 287: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	129, // 288: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	131, // 289: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	121, // 290: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	77,  // 291: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	79,  // 292: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	85,  // 293: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	99,  // 294: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	96,  // 295: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 296: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 297: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 298: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	240, // [240:299] is the sub-list for method output_type
+	181, // [181:240] is the sub-list for method input_type
+	181, // [181:181] is the sub-list for extension type_name
+	181, // [181:181] is the sub-list for extension extendee
+	0,   // [0:181] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -13868,14 +14347,14 @@ func file_fanout_admin_v1_admin_proto_init() {
 		(*VerifyResponse_Difference)(nil),
 		(*VerifyResponse_Done)(nil),
 	}
-	file_fanout_admin_v1_admin_proto_msgTypes[148].OneofWrappers = []any{}
+	file_fanout_admin_v1_admin_proto_msgTypes[152].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   157,
+			NumMessages:   161,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -31,6 +31,7 @@ const (
 	AdminService_Budgets_FullMethodName           = "/fanout.admin.v1.AdminService/Budgets"
 	AdminService_GroupConfigs_FullMethodName      = "/fanout.admin.v1.AdminService/GroupConfigs"
 	AdminService_SetGroupConfigs_FullMethodName   = "/fanout.admin.v1.AdminService/SetGroupConfigs"
+	AdminService_ApplySettings_FullMethodName     = "/fanout.admin.v1.AdminService/ApplySettings"
 	AdminService_CheckSettings_FullMethodName     = "/fanout.admin.v1.AdminService/CheckSettings"
 	AdminService_SetBudgets_FullMethodName        = "/fanout.admin.v1.AdminService/SetBudgets"
 	AdminService_OverrideRate_FullMethodName      = "/fanout.admin.v1.AdminService/OverrideRate"
@@ -121,6 +122,8 @@ type AdminServiceClient interface {
 	GroupConfigs(ctx context.Context, in *GroupConfigsRequest, opts ...grpc.CallOption) (*GroupConfigsResponse, error)
 	// SetGroupConfigs replaces them, at headquarters.
 	SetGroupConfigs(ctx context.Context, in *SetGroupConfigsRequest, opts ...grpc.CallOption) (*SetGroupConfigsResponse, error)
+	// ApplySettings merges documents into the settings of headquarters. It makes all changes or none.
+	ApplySettings(ctx context.Context, in *ApplySettingsRequest, opts ...grpc.CallOption) (*ApplySettingsResponse, error)
 	// CheckSettings returns the error with which headquarters would refuse one of some changes. It changes nothing.
 	CheckSettings(ctx context.Context, in *CheckSettingsRequest, opts ...grpc.CallOption) (*CheckSettingsResponse, error)
 	// SetBudgets changes the budgets of links, at headquarters.
@@ -396,6 +399,16 @@ func (c *adminServiceClient) SetGroupConfigs(ctx context.Context, in *SetGroupCo
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SetGroupConfigsResponse)
 	err := c.cc.Invoke(ctx, AdminService_SetGroupConfigs_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) ApplySettings(ctx context.Context, in *ApplySettingsRequest, opts ...grpc.CallOption) (*ApplySettingsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ApplySettingsResponse)
+	err := c.cc.Invoke(ctx, AdminService_ApplySettings_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -988,6 +1001,8 @@ type AdminServiceServer interface {
 	GroupConfigs(context.Context, *GroupConfigsRequest) (*GroupConfigsResponse, error)
 	// SetGroupConfigs replaces them, at headquarters.
 	SetGroupConfigs(context.Context, *SetGroupConfigsRequest) (*SetGroupConfigsResponse, error)
+	// ApplySettings merges documents into the settings of headquarters. It makes all changes or none.
+	ApplySettings(context.Context, *ApplySettingsRequest) (*ApplySettingsResponse, error)
 	// CheckSettings returns the error with which headquarters would refuse one of some changes. It changes nothing.
 	CheckSettings(context.Context, *CheckSettingsRequest) (*CheckSettingsResponse, error)
 	// SetBudgets changes the budgets of links, at headquarters.
@@ -1162,6 +1177,9 @@ func (UnimplementedAdminServiceServer) GroupConfigs(context.Context, *GroupConfi
 }
 func (UnimplementedAdminServiceServer) SetGroupConfigs(context.Context, *SetGroupConfigsRequest) (*SetGroupConfigsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetGroupConfigs not implemented")
+}
+func (UnimplementedAdminServiceServer) ApplySettings(context.Context, *ApplySettingsRequest) (*ApplySettingsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ApplySettings not implemented")
 }
 func (UnimplementedAdminServiceServer) CheckSettings(context.Context, *CheckSettingsRequest) (*CheckSettingsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CheckSettings not implemented")
@@ -1476,6 +1494,24 @@ func _AdminService_SetGroupConfigs_Handler(srv interface{}, ctx context.Context,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).SetGroupConfigs(ctx, req.(*SetGroupConfigsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_ApplySettings_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ApplySettingsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ApplySettings(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ApplySettings_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ApplySettings(ctx, req.(*ApplySettingsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2314,6 +2350,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetGroupConfigs",
 			Handler:    _AdminService_SetGroupConfigs_Handler,
+		},
+		{
+			MethodName: "ApplySettings",
+			Handler:    _AdminService_ApplySettings_Handler,
 		},
 		{
 			MethodName: "CheckSettings",

@@ -5,8 +5,6 @@ import (
 	"strings"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 )
 
 // Budgets implements adminv1.AdminServiceServer. Each group has its own copy of them.
@@ -15,17 +13,6 @@ func (s *LinkHandlers) Budgets(context.Context, *adminv1.BudgetsRequest) (*admin
 		return nil, err
 	}
 	return &adminv1.BudgetsResponse{Budgets: s.Node.Catalog().Budgets()}, nil
-}
-
-// SetBudgets implements adminv1.AdminServiceServer.
-func (s *LinkHandlers) SetBudgets(
-	ctx context.Context, req *adminv1.SetBudgetsRequest,
-) (*adminv1.SetBudgetsResponse, error) {
-	return atHeadquarters(ctx, s.Base, "set budgets", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetBudgets,
-		func(ctx context.Context, req *adminv1.SetBudgetsRequest, actor string) (*adminv1.SetBudgetsResponse, error) {
-			resp, err := s.Commands.Set(ctx, req, actor)
-			return resp, asStatus(err)
-		})
 }
 
 // OverrideRate implements adminv1.AdminServiceServer. A group changes its override itself, as it does its freeze.

@@ -22,7 +22,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
@@ -31,7 +30,6 @@ import (
 type CatalogHandlers struct {
 	*Base
 	Desired *desired.View
-	Faults  *faults.Known
 }
 
 // maxCatalogPart bounds one message of a saved catalog, in bytes.

@@ -207,12 +207,3 @@ func (s *RolloutHandlers) Plans(ctx context.Context, req *adminv1.PlansRequest) 
 			return &adminv1.PlansResponse{Plans: s.Node.Catalog().Plans()}, nil
 		})
 }
-
-// SetPlan implements adminv1.AdminServiceServer.
-func (s *RolloutHandlers) SetPlan(ctx context.Context, req *adminv1.SetPlanRequest) (*adminv1.SetPlanResponse, error) {
-	return atHeadquarters(ctx, s.Base, "store plans", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetPlan,
-		func(ctx context.Context, req *adminv1.SetPlanRequest, actor string) (*adminv1.SetPlanResponse, error) {
-			resp, err := s.Planner.SetPlan(ctx, req, actor)
-			return resp, asStatus(err)
-		})
-}

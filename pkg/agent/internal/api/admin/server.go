@@ -16,6 +16,7 @@ type Server struct {
 	*PublishHandlers
 	*RecordHandlers
 	*RolloutHandlers
+	*SettingsHandlers
 	*SiteHandlers
 	*StatusHandlers
 	unimplemented

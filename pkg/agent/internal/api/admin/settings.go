@@ -5,46 +5,155 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/settings"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// CheckSettings implements adminv1.AdminServiceServer. It runs the checks of the methods that make the changes.
-func (s *Server) CheckSettings(ctx context.Context, req *adminv1.CheckSettingsRequest) (*adminv1.CheckSettingsResponse, error) {
-	return atHeadquarters(ctx, s.CatalogHandlers.Base, "apply settings", route.ChangeCatalog, req,
-		adminv1.AdminServiceClient.CheckSettings, s.checkSettings)
+// SettingsHandlers change the budgets, policies, plans, settings of groups and roles, at the root of headquarters.
+//
+// All methods take the same two steps. prepare computes a change from one snapshot, with all errors and warnings, and
+// a dry run ends there. commit proposes it as one raft entry, which is refused if the settings are no longer those of
+// the snapshot. Then it prepares the change again. Nothing else is durable, so a crash leaves all of a change or none.
+type SettingsHandlers struct {
+	*Base
+	Turn       *wait.Lock // held by commit
+	Faults     *faults.Known
+	Commands   *budgets.Commands
+	Promotions *promotion.Planner
+	Content    *source.Local
 }
 
-func (s *Server) checkSettings(ctx context.Context, req *adminv1.CheckSettingsRequest, actor string) (*adminv1.CheckSettingsResponse, error) {
-	resp := &adminv1.CheckSettingsResponse{}
-	if req.GetGroups() != nil {
-		if _, err := s.checkGroupConfigs(ctx, req.GetGroups().GetConfigs()); err != nil {
-			return nil, err
-		}
-		s.previewGroupConfigs(ctx, req.GetGroups().GetConfigs(), resp)
+// ApplySettings implements adminv1.AdminServiceServer.
+func (s *SettingsHandlers) ApplySettings(
+	ctx context.Context, req *adminv1.ApplySettingsRequest,
+) (*adminv1.ApplySettingsResponse, error) {
+	return atHeadquarters(ctx, s.Base, "apply settings", route.ChangeCatalog, req,
+		adminv1.AdminServiceClient.ApplySettings, s.applySettings)
+}
+
+func (s *SettingsHandlers) applySettings(
+	ctx context.Context, req *adminv1.ApplySettingsRequest, actor string,
+) (*adminv1.ApplySettingsResponse, error) {
+	run := s.commit
+	if req.GetDryRun() {
+		run = s.prepare
 	}
-	if req.GetBudgets() != nil {
-		r, err := s.LinkHandlers.Commands.Check(req.GetBudgets(), req.GetGroups().GetConfigs())
+	var resp *adminv1.ApplySettingsResponse
+	c, err := run(ctx, actor, func(snap *catalog.Snapshot) (*adminv1.CheckSettingsRequest, error) {
+		admin := guard.Allow(ctx, access.Action{Verb: access.Administer}) == nil
+		merged, err := settings.Merge(settings.Stored(snap), req, admin)
 		if err != nil {
 			return nil, err
 		}
-		resp.Warnings = append(resp.Warnings, r.GetWarnings()...)
+		resp = merged.Response
+		return merged.Requests, nil
+	})
+	if err != nil {
+		return nil, err
 	}
-	if req.GetPolicies() != nil {
-		if _, err := s.checkPolicies(req.GetPolicies()); err != nil {
-			return nil, err
-		}
-	}
-	for _, one := range req.GetPlans() {
-		r, _, err := s.RolloutHandlers.Planner.CheckPlan(one, req.GetGroups().GetConfigs())
-		if err != nil {
-			return nil, err
-		}
-		resp.Warnings = append(resp.Warnings, r.GetWarnings()...)
-	}
-	if req.GetAccess() != nil {
-		if err := s.checkAccess(ctx, req.GetAccess(), actor); err != nil {
-			return nil, err
-		}
-	}
+	resp.Warnings, resp.RemovedProtections, resp.Effects = c.warnings, c.removed, c.effects
 	return resp, nil
+}
+
+// CheckSettings implements adminv1.AdminServiceServer.
+func (s *SettingsHandlers) CheckSettings(
+	ctx context.Context, req *adminv1.CheckSettingsRequest,
+) (*adminv1.CheckSettingsResponse, error) {
+	return atHeadquarters(ctx, s.Base, "apply settings", route.ChangeCatalog, req, adminv1.AdminServiceClient.CheckSettings,
+		func(ctx context.Context, req *adminv1.CheckSettingsRequest, actor string) (*adminv1.CheckSettingsResponse, error) {
+			c, err := s.prepare(ctx, actor, always(req))
+			if err != nil {
+				return nil, err
+			}
+			return &adminv1.CheckSettingsResponse{Warnings: c.warnings, Effects: c.effects}, nil
+		})
+}
+
+// SetBudgets implements adminv1.AdminServiceServer.
+func (s *SettingsHandlers) SetBudgets(
+	ctx context.Context, req *adminv1.SetBudgetsRequest,
+) (*adminv1.SetBudgetsResponse, error) {
+	return atHeadquarters(ctx, s.Base, "set budgets", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetBudgets,
+		func(ctx context.Context, req *adminv1.SetBudgetsRequest, actor string) (*adminv1.SetBudgetsResponse, error) {
+			c, err := s.commit(ctx, actor, always(&adminv1.CheckSettingsRequest{Budgets: req}))
+			if err != nil {
+				return nil, err
+			}
+			return &adminv1.SetBudgetsResponse{
+				Budgets: c.draft.Result().Budgets(), Warnings: c.warnings, RemovedProtections: c.removed,
+			}, nil
+		})
+}
+
+// SetPolicies implements adminv1.AdminServiceServer.
+func (s *SettingsHandlers) SetPolicies(
+	ctx context.Context, req *adminv1.SetPoliciesRequest,
+) (*adminv1.SetPoliciesResponse, error) {
+	return atHeadquarters(ctx, s.Base, "set policies", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetPolicies,
+		func(ctx context.Context, req *adminv1.SetPoliciesRequest, actor string) (*adminv1.SetPoliciesResponse, error) {
+			c, err := s.commit(ctx, actor, always(&adminv1.CheckSettingsRequest{Policies: req}))
+			if err != nil {
+				return nil, err
+			}
+			return &adminv1.SetPoliciesResponse{
+				Policies: c.draft.Result().Policies(), Warnings: c.warnings, RemovedProtections: c.removed,
+			}, nil
+		})
+}
+
+// SetPlan implements adminv1.AdminServiceServer.
+func (s *SettingsHandlers) SetPlan(
+	ctx context.Context, req *adminv1.SetPlanRequest,
+) (*adminv1.SetPlanResponse, error) {
+	return atHeadquarters(ctx, s.Base, "store plans", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetPlan,
+		func(ctx context.Context, req *adminv1.SetPlanRequest, actor string) (*adminv1.SetPlanResponse, error) {
+			c, err := s.commit(ctx, actor, always(&adminv1.CheckSettingsRequest{Plans: []*adminv1.SetPlanRequest{req}}))
+			if err != nil {
+				return nil, err
+			}
+			return &adminv1.SetPlanResponse{
+				Plans: s.Node.Catalog().Plans(), Unchanged: len(req.GetFile()) > 0 && len(c.draft.Changes()) == 0,
+				Warnings: c.warnings, RemovedProtections: c.removed,
+			}, nil
+		})
+}
+
+// SetGroupConfigs implements adminv1.AdminServiceServer.
+func (s *SettingsHandlers) SetGroupConfigs(
+	ctx context.Context, req *adminv1.SetGroupConfigsRequest,
+) (*adminv1.SetGroupConfigsResponse, error) {
+	return atHeadquarters(ctx, s.Base, "apply the settings of groups", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetGroupConfigs,
+		func(ctx context.Context, req *adminv1.SetGroupConfigsRequest, actor string) (*adminv1.SetGroupConfigsResponse, error) {
+			c, err := s.commit(ctx, actor, always(&adminv1.CheckSettingsRequest{Groups: req}))
+			if err != nil {
+				return nil, err
+			}
+			return &adminv1.SetGroupConfigsResponse{
+				RemovedProtections: c.removed,
+			}, nil
+		})
+}
+
+// SetAccess implements adminv1.AdminServiceServer.
+func (s *SettingsHandlers) SetAccess(
+	ctx context.Context, req *adminv1.SetAccessRequest,
+) (*adminv1.SetAccessResponse, error) {
+	return atHeadquarters(ctx, s.Base, "decide who may do what", route.ChangeCatalog, req, adminv1.AdminServiceClient.SetAccess,
+		func(ctx context.Context, req *adminv1.SetAccessRequest, actor string) (*adminv1.SetAccessResponse, error) {
+			c, err := s.commit(ctx, actor, always(&adminv1.CheckSettingsRequest{Access: req}))
+			if err != nil {
+				return nil, err
+			}
+			return &adminv1.SetAccessResponse{
+				Access: s.Node.Catalog().Access(), Warnings: c.warnings, RemovedProtections: c.removed,
+			}, nil
+		})
 }

@@ -30,8 +30,8 @@ const (
 	maxFile = 8 << 20
 	// maxLine bounds one call.
 	maxLine = 16 << 10
-	// maxText bounds each text of a call.
-	maxText = 1 << 10
+	// MaxText bounds each text of a call.
+	MaxText = 1 << 10
 	// maxSubjects bounds the list of what a call is about.
 	maxSubjects = 64
 )
@@ -138,7 +138,7 @@ func (l *Log) Begin(c Call) (end func(result, message string)) {
 	}
 	l.write(c)
 	return func(result, message string) {
-		c.Result, c.Message = result, phrase.Clip(message, maxText)
+		c.Result, c.Message = result, phrase.Clip(message, MaxText)
 		l.write(Call{ID: c.ID, At: l.env.Now().UTC(), User: c.User, Action: c.Action, Result: c.Result, Message: c.Message})
 	}
 }

@@ -74,7 +74,7 @@ func TestLog_Bounded(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(dir, oldName)); err != nil {
 		t.Error(err)
 	}
-	if got := list(t, l); len(got) != 3 || !strings.Contains(got[2], "and 936 more") || len(got[2]) > 2*maxText {
+	if got := list(t, l); len(got) != 3 || !strings.Contains(got[2], "and 936 more") || len(got[2]) > 2*MaxText {
 		t.Errorf("%q", got)
 	}
 	l.size = maxFile

@@ -138,13 +138,13 @@ func (g *Guard) unary(
 		return nil, explained(ctx, err)
 	}
 	resp, err := handler(with(ctx, c), req)
-	end(err)
+	end(resp, err)
 	return resp, explained(ctx, err)
 }
 
 func (g *Guard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	m, c, err := g.identify(ss.Context(), info.FullMethod)
-	end := func(error) {}
+	end := func(any, error) {}
 	if err != nil {
 		g.begin(ss.Context(), info.FullMethod, m, c, nil, err)
 		return err
@@ -173,7 +173,7 @@ func (g *Guard) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInf
 	if cause := context.Cause(ctx); errors.Is(cause, errLoginEnded) || status.Code(cause) == codes.PermissionDenied {
 		err = cause
 	}
-	end(err)
+	end(nil, err)
 	return explained(ctx, err)
 }
 

@@ -14,6 +14,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/identity"
@@ -22,8 +23,10 @@ import (
 
 // begin logs a call that changes something, and returns what must be called when it has ended. refusal is the
 // reason if it is refused. Only the agent that a user called logs the call, not the root to which it is forwarded.
-func (g *Guard) begin(ctx context.Context, method string, m access.Method, c Caller, req any, refusal error) (end func(error)) {
-	none := func(error) {}
+func (g *Guard) begin(
+	ctx context.Context, method string, m access.Method, c Caller, req any, refusal error,
+) (end func(resp any, err error)) {
+	none := func(any, error) {}
 	verb := m.VerbFor(req)
 	if g.Log == nil || verb == access.View || m.Reads || c.forwarded {
 		return none
@@ -58,8 +61,15 @@ func (g *Guard) begin(ctx context.Context, method string, m access.Method, c Cal
 		return none
 	}
 	done := g.Log.Begin(entry)
-	return func(err error) {
-		switch {
+	return func(resp any, err error) {
+		switch warnings := warningsOf(resp); {
+		case err == nil && len(warnings) > 0:
+			done(calls.Done, warnings[0])
+			entry.Action, entry.Result = entry.Action+" continued", calls.Done
+			for _, more := range warnings[1:] {
+				entry.Message = more
+				g.Log.Begin(entry)
+			}
 		case err == nil:
 			done(calls.Done, reason)
 		case status.Code(err) == codes.PermissionDenied:
@@ -68,6 +78,24 @@ func (g *Guard) begin(ctx context.Context, method string, m access.Method, c Cal
 			done(calls.Failed, status.Convert(err).Message())
 		}
 	}
+}
+
+// warningsOf returns the protections that a call has removed, in as few messages of the log as hold them all.
+func warningsOf(resp any) (messages []string) {
+	r, ok := resp.(interface{ GetRemovedProtections() []string })
+	if !ok {
+		return nil
+	}
+	const separator = ". "
+	for _, text := range r.GetRemovedProtections() {
+		text = phrase.Clip("warning: "+text, calls.MaxText)
+		if last := len(messages) - 1; last >= 0 && len(messages[last]+separator+text) <= calls.MaxText {
+			messages[last] += separator + text
+		} else {
+			messages = append(messages, text)
+		}
+	}
+	return messages
 }
 
 // details returns what a request wants beside its method, and why.
@@ -143,32 +171,12 @@ func (g *Guard) subjects(req any) (out []string) {
 				out = append(out, cmp.Or(r.GetTo(), repository)+":"+cmp.Or(r.GetAs(), tag))
 			}
 		}
-	case *adminv1.SetPoliciesRequest:
-		for _, p := range r.GetPolicies() {
-			out = append(out, p.GetName())
-		}
-		out = append(out, r.GetRemove()...)
-	case *adminv1.SetBudgetsRequest:
-		for _, b := range r.GetBudgets() {
-			out = append(out, b.GetName())
-		}
-		out = append(out, r.GetRemove()...)
-	case *adminv1.SetGroupConfigsRequest:
-		for _, c := range r.GetConfigs().GetConfigs() {
-			out = append(out, c.GetName())
-		}
-		if r.GetConfigs().GetAllowRemovals() {
-			out = slices.Insert(out, 0, "--allow-removals")
-		}
-	case *adminv1.SetPlanRequest:
-		if p, err := plan.Parse("plan", r.GetFile(), time.LoadLocation); err == nil {
-			out = append(out, p.Name)
-		}
-		out = append(out, r.GetRemove()...)
 	case *adminv1.TakeOverRequest:
 		out = slices.Concat(out, []string{r.GetRule()}, r.GetSites(), r.GetRepositories())
 	case *adminv1.AcceptEpochRequest:
 		out = append(out, r.GetEpoch())
+	default:
+		out = append(out, settingsIn(req)...)
 	}
 	if r, ok := req.(interface{ GetAll() bool }); ok && r.GetAll() {
 		out = append(out, "**")
@@ -180,4 +188,41 @@ func (g *Guard) subjects(req any) (out []string) {
 		}
 	}
 	return kept
+}
+
+// settingsIn returns the options of a request that changes settings, and the names of its documents.
+func settingsIn(req any) (out []string) {
+	option := func(name string, set bool) {
+		if set {
+			out = append(out, name)
+		}
+	}
+	switch r := req.(type) {
+	case *adminv1.ApplySettingsRequest:
+		option("--allow-removals", r.GetAllowRemovals())
+		option("--prune", r.GetPrune())
+		option("--prune-all", r.GetPruneAll())
+		option("access", r.GetAccess() != nil)
+		return slices.Concat(out, namesOf(r.GetBudgets()), namesOf(r.GetPolicies()), namesOf(r.GetPlans()), namesOf(r.GetGroups()))
+	case *adminv1.SetPoliciesRequest:
+		return append(namesOf(r.GetPolicies()), r.GetRemove()...)
+	case *adminv1.SetBudgetsRequest:
+		return append(namesOf(r.GetBudgets()), r.GetRemove()...)
+	case *adminv1.SetGroupConfigsRequest:
+		option("--allow-removals", r.GetConfigs().GetAllowRemovals())
+		return append(out, namesOf(r.GetConfigs().GetConfigs())...)
+	case *adminv1.SetPlanRequest:
+		if p, err := plan.Parse("plan", r.GetFile(), time.LoadLocation); err == nil {
+			out = append(out, p.Name)
+		}
+		return append(out, r.GetRemove()...)
+	}
+	return nil
+}
+
+func namesOf[T interface{ GetName() string }](documents []T) (names []string) {
+	for _, d := range documents {
+		names = append(names, d.GetName())
+	}
+	return names
 }

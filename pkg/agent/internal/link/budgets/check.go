@@ -20,9 +20,11 @@ const (
 	reorder   = "put the more specific budget first, and apply all of them with --prune"
 )
 
-// check refuses a budget that is given now and could never do what its author meant, whichever groups join later.
-func check(all, given []*catalogv1.Budget, headquarters string) error {
+// Check refuses a budget that is given now and could never do what its author meant, whichever groups join later.
+func Check(all, given []*catalogv1.Budget, headquarters string) error {
+	selections := make([]selection, len(all))
 	for i, b := range all {
+		selections[i] = selectionOf(b)
 		if !slices.Contains(given, b) {
 			continue
 		}
@@ -35,7 +37,7 @@ func check(all, given []*catalogv1.Budget, headquarters string) error {
 				return fmt.Errorf("budget %s: %w", b.GetName(), err)
 			}
 		}
-		if first := slices.IndexFunc(all[:i], func(earlier *catalogv1.Budget) bool { return hides(earlier, b) }); first >= 0 {
+		if first := slices.IndexFunc(selections[:i], func(earlier selection) bool { return earlier.hides(b) }); first >= 0 {
 			return fmt.Errorf("budget %s would never apply, because the earlier budget %s selects all of its groups; %s",
 				b.GetName(), all[first].GetName(), reorder)
 		}
@@ -43,27 +45,36 @@ func check(all, given []*catalogv1.Budget, headquarters string) error {
 	return nil
 }
 
-// hides reports whether a budget selects every group that a later one can select.
-func hides(earlier, later *catalogv1.Budget) bool {
-	if !budget.Selects(&catalogv1.Budget{MatchLabels: earlier.GetMatchLabels()}, "", later.GetMatchLabels()) {
-		return false
-	}
-	patterns := func(b *catalogv1.Budget) []string {
-		if len(b.GetGroups()) == 0 {
-			return []string{"**"}
-		}
-		return b.GetGroups()
-	}
-	var list pattern.List
-	for _, p := range patterns(earlier) {
-		list.Add(p, 0)
-	}
-	return !slices.ContainsFunc(patterns(later), func(p string) bool { return len(list.Hiders(p)) == 0 })
+// selection is what a budget selects. It is prepared once, since each budget is compared with all later ones.
+type selection struct {
+	labels *catalogv1.Budget // has only the selector
+	groups pattern.List
 }
 
-// warnings describes the budgets and their parts that limit none of the groups that exist now, and the sites that may
-// not keep theirs.
-func (c *Commands) warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfigs) []string {
+func selectionOf(b *catalogv1.Budget) selection {
+	s := selection{labels: &catalogv1.Budget{MatchLabels: b.GetMatchLabels()}}
+	for _, p := range patternsOf(b) {
+		s.groups.Add(p, 0)
+	}
+	return s
+}
+
+// hides reports whether s has every group that a later budget can select.
+func (s selection) hides(later *catalogv1.Budget) bool {
+	return budget.Selects(s.labels, "", later.GetMatchLabels()) &&
+		!slices.ContainsFunc(patternsOf(later), func(p string) bool { return len(s.groups.Hiders(p)) == 0 })
+}
+
+func patternsOf(b *catalogv1.Budget) []string {
+	if len(b.GetGroups()) == 0 {
+		return []string{pattern.Everything}
+	}
+	return b.GetGroups()
+}
+
+// Warnings describes the budgets and their parts that limit none of the groups that exist now, and the sites that may
+// not keep theirs. next are the settings of groups that come with the budgets, or nil.
+func (c *Commands) Warnings(all []*catalogv1.Budget, next *catalogv1.GroupConfigs) []string {
 	snap := c.Node.Catalog()
 	labels := groupconfig.Labels(snap, c.Config.Group, next)
 	out := faults.FabricOf(snap, c.Config.Group).WithLabels(labels).Budgets(all)

@@ -21,18 +21,18 @@ func TestCheck(t *testing.T) {
 		"time zone":                {Name: "provinces", Timezone: "Beijing"},
 	} {
 		req := &adminv1.SetBudgetsRequest{Upsert: true, Budgets: []*catalogv1.Budget{b}}
-		all, err := merge(held, req)
+		all, err := Merge(held, req)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := fmt.Sprint(check(all, req.Budgets, "hq")); !strings.Contains(got, want) {
+		if got := fmt.Sprint(Check(all, req.Budgets, "hq")); !strings.Contains(got, want) {
 			t.Errorf("%v: %s, want %s", b, got, want)
 		}
 	}
-	if all, err := merge(held, &adminv1.SetBudgetsRequest{Remove: []string{"provinces"}}); err != nil || len(all) != 1 {
+	if all, err := Merge(held, &adminv1.SetBudgetsRequest{Remove: []string{"provinces"}}); err != nil || len(all) != 1 {
 		t.Errorf("after a deletion: %v, %v", all, err)
 	}
-	if _, err := merge(held, &adminv1.SetBudgetsRequest{Remove: []string{"cities"}}); err == nil {
+	if _, err := Merge(held, &adminv1.SetBudgetsRequest{Remove: []string{"cities"}}); err == nil {
 		t.Error("a budget that does not exist is deleted")
 	}
 }

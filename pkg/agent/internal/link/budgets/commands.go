@@ -15,64 +15,23 @@ import (
 
 	"github.com/fanout-io/fanout/internal/rules/budget"
 	"github.com/fanout-io/fanout/internal/rules/named"
-	"github.com/fanout-io/fanout/internal/text/phrase"
-	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
 
-// Commands changes budgets and overrides for users. Its errors are gRPC statuses, or those of the catalog.
+// Commands checks budgets and changes overrides for users. Its errors are gRPC statuses, or those of the catalog.
 type Commands struct {
 	Version string // of the software
 	Config  *config.Config
 	Node    *member.Member
 	Events  *telemetry.Events
 	Logger  *slog.Logger
-
-	setting wait.Lock // two changes at the same time must both count
 }
 
-// Set changes the budgets at the root of headquarters.
-func (c *Commands) Set(
-	ctx context.Context, req *adminv1.SetBudgetsRequest, actor string,
-) (*adminv1.SetBudgetsResponse, error) {
-	if err := c.setting.Lock(ctx); err != nil {
-		return nil, status.FromContextError(err).Err()
-	}
-	defer c.setting.Unlock()
-	c.Node.WaitForLevel(ctx, catalog.LifecycleLevel) // else the change is refused with the reason
-	resp, err := c.Check(req, nil)
-	if err != nil {
-		return nil, err
-	}
-	all := resp.GetBudgets()
-	unchanged, err := c.Node.ChangeOrReason(ctx, actor,
-		&catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{SetBudgets: &catalogv1.SetBudgets{Budgets: all}}})
-	if err != nil {
-		return nil, err
-	}
-	if unchanged == "" {
-		c.Events.Normal("BudgetsSet", "", phrase.Count(len(all), "budget")+", by "+actor)
-	}
-	return resp, nil
-}
-
-// Check returns what Set would, and changes nothing. next are the settings of groups that come with it, or nil.
-func (c *Commands) Check(req *adminv1.SetBudgetsRequest, next *catalogv1.GroupConfigs) (*adminv1.SetBudgetsResponse, error) {
-	all, err := merge(c.Node.Catalog().Budgets(), req)
-	if err != nil {
-		return nil, err
-	}
-	if err := check(all, req.GetBudgets(), c.Config.Group); err != nil {
-		return nil, status.Error(codes.InvalidArgument, err.Error())
-	}
-	return &adminv1.SetBudgetsResponse{Budgets: all, Warnings: c.warnings(all, next)}, nil
-}
-
-// merge returns the budgets after a request.
-func merge(held []*catalogv1.Budget, req *adminv1.SetBudgetsRequest) ([]*catalogv1.Budget, error) {
+// Merge returns the budgets after a request.
+func Merge(held []*catalogv1.Budget, req *adminv1.SetBudgetsRequest) ([]*catalogv1.Budget, error) {
 	if !req.GetUpsert() && len(req.GetRemove()) == 0 {
 		return req.GetBudgets(), nil
 	}

@@ -32,7 +32,7 @@ func TestDocs_Examples(t *testing.T) {
 		}
 		all = append(all, list...)
 	}
-	if err := check(all, all, "hq"); err != nil || len(all) < 2 {
+	if err := Check(all, all, "hq"); err != nil || len(all) < 2 {
 		t.Errorf("%d budgets: %v", len(all), err)
 	}
 }

@@ -2,7 +2,6 @@ package promotion
 
 import (
 	"cmp"
-	"context"
 	"strings"
 	"time"
 
@@ -19,36 +18,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// SetPlan stores a plan at headquarters, or deletes some, for a user. An error is a status, or one of the catalog.
-func (pl *Planner) SetPlan(
-	ctx context.Context, req *adminv1.SetPlanRequest, user string,
-) (*adminv1.SetPlanResponse, error) {
-	pl.Node.WaitForLevel(ctx, catalog.PlanLevel) // else the change is refused with the reason
-	resp, changes, err := pl.CheckPlan(req, nil)
-	if err != nil {
-		return nil, err
-	}
-	for _, c := range changes {
-		unchanged, err := pl.Node.ChangeOrReason(ctx, user, &catalogv1.Change{Kind: &catalogv1.Change_SetPlan{SetPlan: c}})
-		if err != nil {
-			return nil, err
-		}
-		what := c.GetName() + " deleted"
-		if len(c.GetFile()) > 0 {
-			resp.Unchanged, what = unchanged != "", c.GetName()+" stored"
-		}
-		if unchanged == "" {
-			pl.Events.Normal("PlanSet", "", what+", by "+user)
-		}
-	}
-	resp.Plans = pl.Node.Catalog().Plans()
-	return resp, nil
-}
-
 // CheckPlan returns the warnings and the changes for a request, and changes nothing. next are the settings of groups
 // that come with it, or nil.
 func (pl *Planner) CheckPlan(
-	req *adminv1.SetPlanRequest, next *catalogv1.GroupConfigs,
+	snap *catalog.Snapshot, req *adminv1.SetPlanRequest, next *catalogv1.GroupConfigs,
 ) (*adminv1.SetPlanResponse, []*catalogv1.SetPlan, error) {
 	resp := &adminv1.SetPlanResponse{}
 	var changes []*catalogv1.SetPlan
@@ -78,7 +51,7 @@ func (pl *Planner) CheckPlan(
 		changes = append(changes, &catalogv1.SetPlan{Name: p.Name, File: req.GetFile()})
 	}
 	for _, name := range req.GetRemove() {
-		if pl.Node.Catalog().Plan(name) == nil {
+		if snap.Plan(name) == nil {
 			return nil, nil, noPlan(name)
 		}
 		changes = append(changes, &catalogv1.SetPlan{Name: name})

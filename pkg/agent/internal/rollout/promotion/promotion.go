@@ -19,7 +19,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
-	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 )
@@ -39,7 +38,6 @@ type Planner struct {
 	Doctor    *diagnose.Doctor
 	Overview  *overview.Overview
 	Explainer *causes.Explainer
-	Events    *telemetry.Events
 
 	// Look asks a site of headquarters what its registry shows under a ref, for a user.
 	Look func(ctx context.Context, site string, ref catalog.Ref, user string) (*adminv1.PublishResponse, error)

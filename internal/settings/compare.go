@@ -5,40 +5,18 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// Merge returns what headquarters has after some files are applied. Their documents come first, in their order.
-// Others follow, unless prune is set. A kind that the files lack stays as it is.
-func Merge(stored, files Settings, prune bool) Settings {
-	next := Settings{
-		Budgets: merge(stored.Budgets, files.Budgets, prune), Policies: merge(stored.Policies, files.Policies, prune),
-		Plans: merge(stored.Plans, files.Plans, prune), Groups: merge(stored.Groups, files.Groups, prune), Access: files.Access,
-	}
-	if next.Access == nil {
-		next.Access = stored.Access
-	}
-	return next
-}
-
-func merge[T interface{ GetName() string }](stored, given []T, prune bool) []T {
-	all := slices.Clone(given)
-	for _, s := range stored {
-		if (!prune || len(given) == 0) && !slices.ContainsFunc(given, func(g T) bool { return g.GetName() == s.GetName() }) {
-			all = append(all, s)
-		}
-	}
-	return all
-}
-
-// Compare returns the changes from some settings to others, by kind.
-func Compare(from, to Settings) (changes []view.SettingChange) {
+// compare returns the changes from some settings to others, by kind.
+func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 	before, after := from.Documents(), to.Documents()
 	for _, kind := range Kinds {
 		other := func(d Document) bool { return d.Kind != kind }
 		old, next := slices.DeleteFunc(slices.Clone(before), other), slices.DeleteFunc(slices.Clone(after), other)
 		kept := slices.DeleteFunc(slices.Clone(old), func(d Document) bool { return indexOf(next, d) < 0 })
 		for i, d := range next {
-			c := view.SettingChange{Kind: kind, Name: d.Name, Action: view.SettingCreated, Lines: difference("", d.Text)}
+			c := &adminv1.SettingChange{Kind: kind, Name: d.Name, Action: view.SettingCreated, Lines: difference("", d.Text)}
 			if at := indexOf(old, d); at >= 0 {
 				if c.Action, c.Lines = view.SettingUnchanged, difference(old[at].Text, d.Text); old[at].Text != d.Text {
 					c.Action = view.SettingChanged
@@ -48,13 +26,13 @@ func Compare(from, to Settings) (changes []view.SettingChange) {
 				kept = slices.DeleteFunc(kept, func(k Document) bool { return k.Name == d.Name })
 			}
 			if kind != KindPlan && kind != KindAccess {
-				c.Position = i + 1
+				c.Position = uint32(i + 1)
 			}
 			changes = append(changes, c)
 		}
 		for _, d := range old {
 			if indexOf(next, d) < 0 {
-				changes = append(changes, view.SettingChange{Kind: kind, Name: d.Name, Action: view.SettingDeleted, Lines: difference(d.Text, "")})
+				changes = append(changes, &adminv1.SettingChange{Kind: kind, Name: d.Name, Action: view.SettingDeleted, Lines: difference(d.Text, "")})
 			}
 		}
 	}

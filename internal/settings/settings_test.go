@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,8 +13,6 @@ import (
 	"google.golang.org/protobuf/testing/protocmp"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 func doc(kind, name, spec string) string {
@@ -104,41 +103,55 @@ func TestAdd_Errors(t *testing.T) {
 
 func TestFiles(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := Files(dir); err == nil {
+	if _, err := new(Reader).Files(dir); err == nil {
 		t.Error("an empty directory is accepted")
 	}
 	for _, name := range []string{"b.YML", "a/z.yaml", "README.md", ".github/ci.yaml", "._b.yaml", "c.yaml~"} {
 		_ = os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o750)
 		_ = os.WriteFile(filepath.Join(dir, name), nil, 0o600)
 	}
-	if got, err := Files(dir); err != nil || !slices.Equal(got, []string{filepath.Join(dir, "a/z.yaml"), filepath.Join(dir, "b.YML")}) {
+	if got, err := new(Reader).Files(dir); err != nil || !slices.Equal(got, []string{filepath.Join(dir, "a/z.yaml"), filepath.Join(dir, "b.YML")}) {
 		t.Errorf("%v: %v", got, err)
 	}
 }
 
-func TestMergeAndCompare(t *testing.T) {
-	a, b, c := budgetDoc("a", "1Mbps"), budgetDoc("b", "1Mbps"), budgetDoc("c", "1Mbps")
-	stored := read(t, a+b+c+aPlan+anAccess)
-	for _, tt := range []struct {
-		files string
-		prune bool
-		want  string
-	}{
-		{a + b, false, ""},
-		{aPlan, true, ""},
-		{c + a, false, "c moved 1 []"},
-		{budgetDoc("new", "0") + a + b + c, true, "new created 1"},
-		{budgetDoc("a", "2Mbps"), false, "a changed 1 [-     - {rate: 1Mbps} +     - {rate: 2Mbps}]"},
-		{a + c, true, "b deleted 0"},
-	} {
-		var got []string
-		for _, c := range Compare(stored, Merge(stored, read(t, tt.files), tt.prune)) {
-			if c.Action != view.SettingUnchanged {
-				got = append(got, fmt.Sprint(c.Name, " ", c.Action, " ", c.Position, " ", c.Lines))
-			}
+// A linked directory is read once. A link that can't be followed is named.
+func TestFiles_Links(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for _, name := range []string{"fabric/v1/a.yaml", "fabric/..data/mounted/b.yaml", "common/c.yaml", "other.yaml"} {
+		if err := errors.Join(os.MkdirAll(filepath.Dir(name), 0o750), os.WriteFile(name, nil, 0o600)); err != nil {
+			t.Fatal(err)
 		}
-		if len(got) != min(len(tt.want), 1) || !strings.HasPrefix(strings.Join(got, ""), tt.want) {
-			t.Errorf("got %q, want %s", got, tt.want)
+	}
+	for link, target := range map[string]string{
+		"fabric/current": "v1", "fabric/mounted": "..data/mounted", "fabric/teams": "../common", "common/loop": ".",
+		"common/back": "../fabric", "fabric/up": "..", "fabric/broken": "../nothing",
+	} {
+		if err := os.Symlink(target, link); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var r Reader
+	got, err := r.Files("fabric")
+	if want := []string{"fabric/mounted/b.yaml", "fabric/teams/c.yaml", "fabric/v1/a.yaml"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v: %v", got, want, err)
+	}
+	if len(r.Warnings) != 2 || r.Warnings[0].File != "fabric/broken" || r.Warnings[1].File != "fabric/up" {
+		t.Errorf("warnings: %v", r.Warnings)
+	}
+}
+
+func TestAdd_FullWidthLabels(t *testing.T) {
+	for labels, want := range map[string]int{
+		"{size: “city”}": 3, "{size: city，region：south}": 3, "{size: city\u3000}": 3, "{size：city: x}": 3, "{size: ｃity}": 3,
+		"{size: city, 地区: 华南}": 0, "{owner: 'Müller, Co.'}": 0,
+	} {
+		var r Reader
+		err := r.Add("f.yaml", []byte(doc("Group", "g", "{groups: [hq/a], labels: "+labels+"}")+
+			doc("Budget", "b", "{selector: {matchLabels: "+labels+"}, link: [{rate: 1Mbps}]}")+
+			doc("Plan", "p", "{waves: [{name: w, selector: {matchLabels: "+labels+"}}]}")))
+		if err != nil || len(r.Warnings) != want {
+			t.Errorf("%s: %v, %v", labels, r.Warnings, err)
 		}
 	}
 }

@@ -4,13 +4,12 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"go.yaml.in/yaml/v3"
 
@@ -21,34 +20,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/plan"
 )
-
-// maxFiles bounds the files of a directory, in case it is the wrong one.
-const maxFiles = 5000
-
-// Files returns the YAML files in a directory and below it, in the order of their names, without hidden ones. It returns
-// any other path as it is.
-func Files(path string) (files []string, err error) {
-	if info, err := os.Stat(path); path == "-" || err != nil || !info.IsDir() {
-		return []string{path}, nil // reading it reports the error
-	}
-	err = fs.WalkDir(os.DirFS(path), ".", func(name string, d fs.DirEntry, err error) error {
-		switch hidden := name != "." && err == nil && strings.HasPrefix(d.Name(), "."); {
-		case err != nil:
-			return fmt.Errorf("%s: %w", path, err)
-		case hidden && d.IsDir():
-			return fs.SkipDir
-		case len(files) == maxFiles:
-			return fmt.Errorf("%s has more than %d YAML files; check that this is the right directory", path, maxFiles)
-		case !hidden && !d.IsDir() && slices.Contains([]string{".yaml", ".yml"}, strings.ToLower(filepath.Ext(name))):
-			files = append(files, filepath.Join(path, name))
-		}
-		return nil
-	})
-	if err == nil && files == nil {
-		err = fmt.Errorf("%s has no files whose names end with .yaml or .yml", path)
-	}
-	return files, err
-}
 
 // Reader collects the settings of some files.
 type Reader struct {
@@ -75,11 +46,15 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 	case KindGroup:
 		g, err := plan.ParseGroup(file, text)
 		r.Groups = append(r.Groups, g)
+		r.checkLabels(file, "Group "+g.GetName(), g.GetValues().GetLabels())
 		return g.GetName(), err
 	case KindBudget:
 		var list []*catalogv1.Budget
 		list, warnings, err = plan.ParseBudgets(file, text, time.LoadLocation, budget.ParseRate)
 		r.Budgets, name = append(r.Budgets, list...), lastName(list)
+		for _, b := range list {
+			r.checkLabels(file, "budget "+b.GetName(), b.GetMatchLabels())
+		}
 	case KindPolicy:
 		var list []*catalogv1.Policy
 		list, warnings, err = plan.ParsePolicies(file, text)
@@ -90,6 +65,9 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 			return "", err
 		}
 		r.Plans, name = append(r.Plans, Plan{Name: p.Name, File: file, Text: text}), p.Name
+		for _, w := range p.Waves {
+			r.checkLabels(file, "plan "+p.Name+", wave "+w.Name, w.MatchLabels)
+		}
 	case KindAccess:
 		if r.Access, err = plan.ParseAccess(file, text); err == nil && access.Open(r.Access) {
 			warnings = []plan.Warning{{Text: "the file has no bindings. With it, everybody with a user certificate may operate, " +
@@ -98,6 +76,25 @@ func (r *Reader) Parse(kind, file string, text []byte) (name string, err error) 
 	}
 	r.Warnings = append(r.Warnings, warnings...)
 	return name, err
+}
+
+// checkLabels warns of labels with the punctuation of a Chinese keyboard. YAML reads it as a part of the text, so such a
+// label is valid, but differs from the one that its author meant.
+func (r *Reader) checkLabels(file, owner string, labels map[string]string) {
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		label := []rune(key + "=" + labels[key])
+		if i := slices.IndexFunc(label, looksLikeASCII); i >= 0 {
+			r.Warnings = append(r.Warnings, plan.Warning{File: file, Text: fmt.Sprintf(
+				"%s: the label %q has the full-width or invisible character %#U, which counts as a part of it; "+
+					"write quotes, commas, colons and spaces in ASCII", owner, string(label), label[i])})
+		}
+	}
+}
+
+// looksLikeASCII reports whether a character is easily taken for one of ASCII, or for none.
+func looksLikeASCII(c rune) bool {
+	fullWidth := '！' <= c && c <= '～'
+	return fullWidth || c > unicode.MaxASCII && unicode.In(c, unicode.Punct, unicode.White_Space, unicode.Cf)
 }
 
 func lastName[T interface{ GetName() string }](list []T) (name string) {
@@ -115,7 +112,7 @@ func (r *Reader) add(file string, doc document) error {
 	} else if !slices.Contains(Kinds, doc.kind) {
 		return fmt.Errorf("%s: kind %.40q is not one of %s; correct it, or move the file", where, doc.kind, strings.Join(Kinds, ", "))
 	}
-	name, err := r.Parse(doc.kind, file, doc.inPlace())
+	name, err := r.parseDocument(file, doc)
 	if err != nil {
 		return err
 	}
@@ -133,6 +130,16 @@ func (r *Reader) add(file string, doc document) error {
 	}
 	r.seen[key] = where
 	return nil
+}
+
+// parseDocument is Parse for one document of a file. The parser takes long to skip the lines before a document, so it
+// gets them only if a message needs the number of a line.
+func (r *Reader) parseDocument(file string, doc document) (name string, err error) {
+	var trial Reader
+	if _, err := trial.Parse(doc.kind, file, doc.text); err != nil || len(trial.Warnings) > 0 {
+		return r.Parse(doc.kind, file, doc.inPlace())
+	}
+	return r.Parse(doc.kind, file, doc.text)
 }
 
 // document is one YAML document of a file.

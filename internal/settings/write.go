@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"strings"
+	"time"
 
 	"go.yaml.in/yaml/v3"
 
@@ -113,7 +114,7 @@ func schedule(periods []*catalogv1.RatePeriod) (list oneLine) {
 func policySpec(p *catalogv1.Policy) any {
 	maxFreeze := ""
 	if p.GetMaxFreeze() != nil {
-		maxFreeze = strings.Replace(strings.Replace(p.GetMaxFreeze().AsDuration().String(), "m0s", "m", 1), "h0m", "h", 1)
+		maxFreeze = durationText(p.GetMaxFreeze().AsDuration())
 	}
 	return struct {
 		Repositories []string `yaml:"repositories,flow"`
@@ -122,6 +123,11 @@ func policySpec(p *catalogv1.Policy) any {
 		RolledBack   string   `yaml:"rolledBack,omitempty"`
 		MaxFreeze    string   `yaml:"maxFreeze,omitempty"`
 	}{p.GetRepositories(), p.GetDelivery(), p.GetApproval(), p.GetRolledBack(), maxFreeze}
+}
+
+// durationText returns a duration as people write it, such as 36h.
+func durationText(d time.Duration) string {
+	return strings.Replace(strings.Replace(d.String(), "m0s", "m", 1), "h0m", "h", 1)
 }
 
 func accessSpec(a *catalogv1.Access) any {

@@ -1,0 +1,81 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/settings"
+	"github.com/fanout-io/fanout/pkg/access"
+)
+
+// applyByKind does the work of ApplySettings for agents up to 0.4.0, which lack that method. They take one request for
+// each kind, so the change is not atomic.
+func (a *app) applyByKind(
+	ctx context.Context, c *client.Client, req *adminv1.ApplySettingsRequest,
+) (*adminv1.ApplySettingsResponse, error) {
+	stored, user, err := storedSettings(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	admin := access.Check(stored.Access, access.Person{Name: user}, access.Action{Verb: access.Administer}) == nil
+	merged, err := settings.Merge(stored, req, admin)
+	if err != nil {
+		return nil, err
+	}
+	checked, err := client.Call(ctx, c.CheckSettings, merged.Requests)
+	if err != nil {
+		return nil, err
+	}
+	resp := merged.Response
+	resp.Effects = checked.GetEffects()
+	resp.Warnings = slices.Concat(settings.RemovedProtections(stored, merged.Next, nil), checked.GetWarnings())
+	if req.GetDryRun() {
+		return resp, nil
+	}
+	if !merged.SetsGroups {
+		merged.Requests.Groups = nil
+	}
+	err = a.send(ctx, c, merged.Requests)
+	if err != nil && status.Code(err) != codes.PermissionDenied { // all changes need the same role
+		fmt.Fprintln(a.stderr, "Some changes may have been made. The same command makes the rest.")
+	}
+	return resp, err
+}
+
+// send makes the requests in the order of settings.Kinds. It prints the warnings that the check does not have.
+func (a *app) send(ctx context.Context, c *client.Client, req *adminv1.CheckSettingsRequest) error {
+	if req.GetBudgets() != nil {
+		if _, err := client.Call(ctx, c.SetBudgets, req.GetBudgets()); err != nil {
+			return err
+		}
+	}
+	if req.GetPolicies() != nil {
+		r, err := client.Call(ctx, c.SetPolicies, req.GetPolicies())
+		if a.printWarnings(r.GetWarnings()); err != nil {
+			return err
+		}
+	}
+	for _, one := range req.GetPlans() {
+		if _, err := client.Call(ctx, c.SetPlan, one); err != nil {
+			return err
+		}
+	}
+	if req.GetGroups() != nil {
+		if _, err := client.Call(ctx, c.SetGroupConfigs, req.GetGroups()); err != nil {
+			return err
+		}
+	}
+	if req.GetAccess() == nil {
+		return nil
+	}
+	r, err := client.Call(ctx, c.SetAccess, req.GetAccess())
+	a.printWarnings(r.GetWarnings())
+	return err
+}

@@ -1,0 +1,117 @@
+package settings
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/pkg/plan"
+)
+
+// maxFiles bounds the files of a directory, in case it is the wrong one.
+const maxFiles = 5000
+
+// Files returns the YAML files in a directory and below it, in the order of their names, without hidden ones. It follows
+// symbolic links, and warns of those that it can't follow. It returns any other path as it is.
+func (r *Reader) Files(path string) ([]string, error) {
+	if info, err := os.Stat(path); path == "-" || err != nil || !info.IsDir() {
+		return []string{path}, nil // reading it reports the error
+	}
+	root, err := realPath(path)
+	if err != nil {
+		return nil, err
+	}
+	w := walk{roots: []string{root}}
+	if err := w.directory(path); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	r.Warnings = append(r.Warnings, w.warnings...)
+	if w.files == nil {
+		return nil, fmt.Errorf("%s has no files whose names end with .yaml or .yml", path)
+	}
+	return w.files, nil
+}
+
+// walk collects the files below one directory.
+type walk struct {
+	roots    []string // the real paths of that directory, and of the links that were followed
+	files    []string
+	warnings []plan.Warning
+}
+
+func (w *walk) directory(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		switch path := filepath.Join(dir, e.Name()); {
+		case isHidden(e.Name()):
+		case e.IsDir():
+			err = w.directory(path)
+		case e.Type()&fs.ModeSymlink != 0:
+			err = w.link(path)
+		default:
+			err = w.file(path)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (w *walk) file(path string) error {
+	if slices.Contains([]string{".yaml", ".yml"}, strings.ToLower(filepath.Ext(path))) {
+		w.files = append(w.files, path)
+	}
+	if len(w.files) > maxFiles {
+		return fmt.Errorf("has more than %d YAML files; check that this is the right directory", maxFiles)
+	}
+	return nil
+}
+
+func (w *walk) link(path string) error {
+	info, err := os.Stat(path)
+	if err != nil {
+		w.warnings = append(w.warnings, plan.Warning{File: path, Text: "is not read, because it is a broken link"})
+	}
+	if err != nil || !info.IsDir() {
+		return w.file(path) // a broken link with the name of a YAML file is an error when it is read
+	}
+	target, err := realPath(path)
+	if err != nil {
+		return err
+	}
+	for _, root := range w.roots {
+		if reaches(root, target) {
+			return nil // it is read under another name
+		}
+		if reaches(target, root) {
+			w.warnings = append(w.warnings, plan.Warning{File: path, Text: "is not read, because it links to a directory above " + root})
+			return nil
+		}
+	}
+	w.roots = append(w.roots, target)
+	return w.directory(path)
+}
+
+// reaches reports whether a walk of one directory comes to another without links.
+func reaches(from, to string) bool {
+	rel, err := filepath.Rel(from, to)
+	// ".." counts as hidden, too.
+	return from == to || err == nil && !slices.ContainsFunc(strings.Split(filepath.ToSlash(rel), "/"), isHidden)
+}
+
+func isHidden(name string) bool { return strings.HasPrefix(name, ".") }
+
+func realPath(path string) (string, error) {
+	abs, err := filepath.Abs(path)
+	if err != nil {
+		return "", err
+	}
+	return filepath.EvalSymlinks(abs)
+}

@@ -1,0 +1,192 @@
+package settings
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/plan"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Merged is what a request does to the stored settings.
+type Merged struct {
+	Next Settings
+	// Response lacks the warnings and the effects.
+	Response *adminv1.ApplySettingsResponse
+	// Requests has one request for each kind that changes. It also has unchanged Group documents, for their warnings.
+	Requests *adminv1.CheckSettingsRequest
+	// SetsGroups means that the Group documents change, or the approval of their removals.
+	SetsGroups bool
+}
+
+// Merge applies a request to some settings, which it does not modify. admin means that its author has that role now.
+// Its errors are gRPC statuses.
+func Merge(stored Settings, req *adminv1.ApplySettingsRequest, admin bool) (*Merged, error) {
+	checksum := stored.Checksum()
+	if req.GetExpect() != "" && req.GetExpect() != checksum {
+		return nil, status.Error(codes.Aborted, "the settings have changed since the dry run; nothing was changed")
+	}
+	given := givenIn(req)
+	if err := given.check(); err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	prunes := func(kind string) bool {
+		return req.GetPruneAll() && kind != KindAccess || req.GetPrune() && given.has(kind)
+	}
+	next := Settings{
+		Budgets:  merge(stored.Budgets, given.Budgets, prunes(KindBudget)),
+		Policies: merge(stored.Policies, given.Policies, prunes(KindPolicy)),
+		Plans:    merge(stored.Plans, given.Plans, prunes(KindPlan)),
+		Groups:   merge(stored.Groups, given.Groups, prunes(KindGroup)),
+		Access:   cmp.Or(given.Access, stored.Access),
+	}
+	if err := next.CheckLimits(); err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	changes := compare(stored, next)
+	if req.GetPrune() || req.GetPruneAll() {
+		for _, c := range changes {
+			c.Kept = !given.has(c.Kind) && !prunes(c.Kind)
+		}
+	}
+
+	m := &Merged{
+		Next:     next,
+		Response: &adminv1.ApplySettingsResponse{Changes: changes, Checksum: checksum},
+		Requests: requestsFor(next, changes),
+	}
+	m.addGroups(stored, req)
+	if m.Requests.Access != nil { // a viewer's dry run has no role admin to lose
+		m.Requests.Access.Force = req.GetForce() || req.GetDryRun() && !admin
+	}
+	return m, nil
+}
+
+// addGroups adds the request for the Group documents. A change of them ends an earlier approval of removals.
+func (m *Merged) addGroups(stored Settings, req *adminv1.ApplySettingsRequest) {
+	changed := slices.ContainsFunc(m.Response.Changes, func(c *adminv1.SettingChange) bool {
+		return c.Kind == KindGroup && c.Action != view.SettingUnchanged
+	})
+	if !changed {
+		m.Next.Groups, m.Next.RemovalsAllowed = stored.Groups, stored.RemovalsAllowed
+	}
+	if !changed && len(req.GetGroups()) == 0 {
+		return
+	}
+	if req.GetAllowRemovals() && !m.Next.RemovalsAllowed {
+		m.Response.AllowsRemovals, m.Next.RemovalsAllowed = true, true
+	}
+	m.SetsGroups = changed || m.Response.AllowsRemovals
+	m.Requests.Groups = &adminv1.SetGroupConfigsRequest{
+		Configs: &catalogv1.GroupConfigs{Configs: m.Next.Groups, AllowRemovals: m.Next.RemovalsAllowed},
+	}
+}
+
+// has reports whether there is a document of a kind.
+func (s Settings) has(kind string) bool {
+	return map[string]bool{
+		KindBudget: len(s.Budgets) > 0, KindPolicy: len(s.Policies) > 0, KindPlan: len(s.Plans) > 0,
+		KindGroup: len(s.Groups) > 0, KindAccess: s.Access != nil,
+	}[kind]
+}
+
+// check refuses documents that can't be merged. Other clients than fanoutctl may send them.
+func (s Settings) check() error {
+	if err := s.CheckLimits(); err != nil {
+		return err
+	}
+	seen := map[string]bool{}
+	for _, d := range s.Documents() {
+		key := d.Kind + " " + d.Name
+		if seen[key] {
+			return fmt.Errorf("%s is defined twice; give each document its own name", key)
+		}
+		seen[key] = true
+	}
+	if len(seen) == 0 {
+		return errors.New("the request has no settings")
+	}
+	for _, p := range s.Plans {
+		parsed, err := plan.Parse(cmp.Or(p.File, "plan"), p.Text, time.LoadLocation)
+		if err != nil {
+			return err
+		}
+		if parsed.Name != p.Name {
+			return fmt.Errorf("the file of plan %q has the name %q", p.Name, parsed.Name)
+		}
+	}
+	return nil
+}
+
+// merge returns the documents of one kind in their new order. Those that are not given keep their places. The given
+// ones fill the other places in their own order, and a new one comes as early as that order allows.
+func merge[T interface{ GetName() string }](stored, given []T, prune bool) (next []T) {
+	if prune {
+		return given
+	}
+	isStored, isGiven := namesOf(stored), namesOf(given)
+	take := func() { next, given = append(next, given[0]), given[1:] }
+	takeNew := func() {
+		for len(given) > 0 && !isStored[given[0].GetName()] {
+			take()
+		}
+	}
+	takeNew()
+	for _, d := range stored {
+		if !isGiven[d.GetName()] {
+			next = append(next, d)
+			continue
+		}
+		take()
+		takeNew()
+	}
+	return next
+}
+
+func namesOf[T interface{ GetName() string }](docs []T) map[string]bool {
+	names := map[string]bool{}
+	for _, d := range docs {
+		names[d.GetName()] = true
+	}
+	return names
+}
+
+// requestsFor returns the requests that make some changes, except those of groups. next has the settings after them.
+func requestsFor(next Settings, changes []*adminv1.SettingChange) *adminv1.CheckSettingsRequest {
+	req := &adminv1.CheckSettingsRequest{}
+	for _, c := range changes {
+		switch {
+		case c.Action == view.SettingUnchanged, c.Kind == KindGroup:
+		case c.Kind == KindBudget:
+			req.Budgets = &adminv1.SetBudgetsRequest{Budgets: next.Budgets}
+		case c.Kind == KindPolicy:
+			req.Policies = &adminv1.SetPoliciesRequest{Policies: next.Policies}
+		case c.Kind == KindAccess:
+			req.Access = &adminv1.SetAccessRequest{Access: next.Access}
+		case c.Action == view.SettingDeleted: // first, to make room for new plans
+			req.Plans = slices.Insert(req.Plans, 0, &adminv1.SetPlanRequest{Remove: []string{c.Name}})
+		default:
+			p, _ := next.plan(c.Name)
+			req.Plans = append(req.Plans, &adminv1.SetPlanRequest{File: p.Text, FileName: p.File})
+		}
+	}
+	return req
+}
+
+func (s Settings) plan(name string) (_ Plan, found bool) {
+	for _, p := range s.Plans {
+		if p.Name == name {
+			return p, true
+		}
+	}
+	return Plan{}, false
+}

@@ -1,0 +1,71 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"google.golang.org/grpc/status"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// commit prepares a change and makes it. Calls take turns, so that they don't make each other start again, and so that
+// none is lost below catalog.ApplySettingsLevel. A conflict then comes from another root, or from a revocation.
+func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settingsEdit) (*settingsChange, error) {
+	if err := s.Turn.Lock(ctx); err != nil {
+		return nil, status.FromContextError(err).Err()
+	}
+	defer s.Turn.Unlock()
+	for tries := 0; ; tries++ {
+		// The change before this one may have taken the role from the caller.
+		if err := guard.Allow(ctx, access.Action{Verb: access.Administer}); err != nil {
+			return nil, err
+		}
+		c, err := s.prepare(ctx, actor, edit)
+		if err != nil {
+			return nil, err
+		}
+		_, err = s.Node.ChangeOrReason(ctx, actor, c.draft.Proposal()...)
+		if errors.Is(err, catalog.ErrConflict) && wait.Sleep(ctx, keeper.ChangedWait(s.Env, tries)) {
+			continue
+		}
+		if err != nil {
+			return nil, changeStatus(err)
+		}
+		s.announce(c.draft, actor)
+		return c, nil
+	}
+}
+
+// announce records an event for each change of a draft that was committed.
+func (s *SettingsHandlers) announce(draft *catalog.SettingsDraft, actor string) {
+	after, by := draft.Result(), ", by "+actor
+	for _, change := range draft.Changes() {
+		switch k := change.GetKind().(type) {
+		case *catalogv1.Change_SetBudgets:
+			s.Events.Normal("BudgetsSet", "", phrase.Count(len(after.Budgets()), "budget")+by)
+		case *catalogv1.Change_SetPolicies:
+			s.Events.Normal("PoliciesSet", "", phrase.Count(len(after.Policies()), "policy", "policies")+by)
+		case *catalogv1.Change_SetPlan:
+			what := " stored"
+			if len(k.SetPlan.GetFile()) == 0 {
+				what = " deleted"
+			}
+			s.Events.Normal("PlanSet", "", k.SetPlan.GetName()+what+by)
+		case *catalogv1.Change_SetGroupConfigs:
+			s.Events.Normal("GroupConfigsSet", "", fmt.Sprint(len(after.GroupConfigs().GetConfigs()), by))
+		case *catalogv1.Change_SetAccess:
+			s.Events.Normal("AccessSet", "", phrase.Count(len(after.Access().GetBindings()), "binding")+" and "+
+				phrase.Count(len(after.Access().GetGrants()), "grant")+by)
+			return // the roles come last, and may take two changes
+		}
+	}
+}

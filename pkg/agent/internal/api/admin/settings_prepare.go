@@ -1,0 +1,216 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
+	"github.com/fanout-io/fanout/internal/settings"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// settingsEdit returns what a call wants of each kind of settings, given the current ones.
+type settingsEdit func(*catalog.Snapshot) (*adminv1.CheckSettingsRequest, error)
+
+// always returns an edit that does not depend on the current settings.
+func always(req *adminv1.CheckSettingsRequest) settingsEdit {
+	return func(*catalog.Snapshot) (*adminv1.CheckSettingsRequest, error) { return req, nil }
+}
+
+// settingsChange is a change of settings with all that is said about it.
+type settingsChange struct {
+	before   *catalog.Snapshot
+	draft    *catalog.SettingsDraft
+	warnings []string
+	removed  []string // the warnings about removed protections
+	effects  []*adminv1.GroupEffect
+}
+
+func (c *settingsChange) warn(warnings ...string) { c.warnings = append(c.warnings, warnings...) }
+
+// prepare computes a change, or returns the status with which it is refused. It changes nothing.
+func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit settingsEdit) (*settingsChange, error) {
+	snap := s.Node.Catalog()
+	req, err := edit(snap)
+	if err != nil {
+		return nil, err
+	}
+	if level, what := levelFor(req); snap.Level() < level {
+		if !s.Node.WaitForLevel(ctx, level) {
+			return nil, status.Errorf(codes.FailedPrecondition, "%s can't be stored yet: upgrade all members of %s first",
+				what, s.Config.Group)
+		}
+		return s.prepare(ctx, actor, edit)
+	}
+	c := &settingsChange{before: snap, draft: snap.DraftSettings(actor)}
+	// Budgets and plans select groups by the labels that these will have.
+	var groups *catalogv1.GroupConfigs
+	if req.GetGroups() != nil {
+		groups = cmp.Or(req.GetGroups().GetConfigs(), &catalogv1.GroupConfigs{})
+	}
+	for _, step := range []func() error{
+		func() error { return s.draftGroups(c, groups) },
+		func() error { return s.draftBudgets(c, req.GetBudgets(), groups) },
+		func() error { return s.draftPolicies(c, req.GetPolicies()) },
+		func() error { return s.draftPlans(c, req.GetPlans(), groups) },
+		func() error { return s.draftAccess(ctx, c, req.GetAccess(), actor) },
+	} {
+		if err := step(); err != nil {
+			return nil, asStatus(err)
+		}
+	}
+	if groups != nil {
+		s.previewGroupConfigs(ctx, c, groups)
+	}
+	s.warnOfConsequences(c)
+	return c, nil
+}
+
+// warnOfConsequences adds the warnings that compare the catalog before a change with the one after it.
+func (s *SettingsHandlers) warnOfConsequences(c *settingsChange) {
+	before, after := c.before, c.draft.Result()
+	headquarters := &catalogv1.Group{Path: s.Config.Group, Own: groupconfig.Own(before.Settings())}
+	groups := slices.AppendSeq([]*catalogv1.Group{headquarters}, before.Groups())
+	c.removed = settings.RemovedProtections(settings.Stored(before), settings.Stored(after), groups)
+	c.warn(c.removed...)
+}
+
+// levelFor returns the highest feature level that some requests need, and what needs it.
+func levelFor(req *adminv1.CheckSettingsRequest) (level uint32, what string) {
+	switch {
+	case req.GetGroups() != nil:
+		return catalog.GroupConfigLevel, "the settings of groups"
+	case req.GetBudgets() != nil:
+		return catalog.LifecycleLevel, "budgets"
+	case len(req.GetPlans()) > 0:
+		return catalog.PlanLevel, "plans"
+	case req.GetAccess() != nil:
+		return catalog.AccessLevel, "roles"
+	}
+	return 0, ""
+}
+
+func (s *SettingsHandlers) draftGroups(c *settingsChange, all *catalogv1.GroupConfigs) error {
+	if all == nil {
+		return nil
+	}
+	change, err := catalog.GroupConfigsChange(all)
+	if err != nil {
+		return status.Error(codes.InvalidArgument, err.Error())
+	}
+	for _, doc := range all.GetConfigs() {
+		for _, p := range doc.GetGroups() {
+			if err := pattern.Groups(s.Config.Group).Check(p); err != nil {
+				return status.Errorf(codes.InvalidArgument, "Group %s: groups: %v", doc.GetName(), err)
+			}
+		}
+	}
+	return c.draft.Add(change)
+}
+
+func (s *SettingsHandlers) draftBudgets(c *settingsChange, req *adminv1.SetBudgetsRequest, groups *catalogv1.GroupConfigs) error {
+	if req == nil {
+		return nil
+	}
+	all, err := budgets.Merge(c.before.Budgets(), req)
+	if err != nil {
+		return err
+	}
+	// The draft comes first, since it refuses too many budgets before each is compared with all others.
+	set := &catalogv1.SetBudgets{Budgets: all}
+	if err := c.draft.Add(&catalogv1.Change{Kind: &catalogv1.Change_SetBudgets{SetBudgets: set}}); err != nil {
+		return err
+	}
+	if err := budgets.Check(all, req.GetBudgets(), s.Config.Group); err != nil {
+		return status.Error(codes.InvalidArgument, err.Error())
+	}
+	c.warn(s.Commands.Warnings(all, groups)...)
+	return nil
+}
+
+func (s *SettingsHandlers) draftPolicies(c *settingsChange, req *adminv1.SetPoliciesRequest) error {
+	if req == nil {
+		return nil
+	}
+	set, err := newPolicies(req, c.before.Policies())
+	if err != nil {
+		return err
+	}
+	if err := c.draft.Add(&catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: set}}); err != nil {
+		return err
+	}
+	if found := faults.OfPolicies(set.GetPolicies()).CausedBy(req.GetPolicies(), s.Faults.Policies()); len(found) > 0 {
+		return status.Error(codes.InvalidArgument, faults.Join(found))
+	}
+	c.warn(faults.FabricOf(c.draft.Result(), s.Config.Group).Policies()...)
+	return nil
+}
+
+func (s *SettingsHandlers) draftPlans(c *settingsChange, reqs []*adminv1.SetPlanRequest, groups *catalogv1.GroupConfigs) error {
+	for _, req := range reqs {
+		checked, sets, err := s.Promotions.CheckPlan(c.before, req, groups)
+		if err != nil {
+			return err
+		}
+		for _, set := range sets {
+			if err := c.draft.Add(&catalogv1.Change{Kind: &catalogv1.Change_SetPlan{SetPlan: set}}); err != nil {
+				return err
+			}
+		}
+		c.warn(checked.GetWarnings()...)
+	}
+	return nil
+}
+
+func (s *SettingsHandlers) draftAccess(ctx context.Context, c *settingsChange, req *adminv1.SetAccessRequest, actor string) error {
+	if req == nil {
+		return nil
+	}
+	now, next := c.draft.Result().Access(), req.GetAccess()
+	if found := faults.Patterns(next, s.Config.Group); len(found) > 0 {
+		return status.Error(codes.InvalidArgument, faults.Join(found))
+	}
+	if !req.GetForce() {
+		if err := s.checkRoles(ctx, now, next, actor); err != nil {
+			return err
+		}
+	}
+	for _, change := range catalog.AccessChanges(now, next) {
+		if err := c.draft.Add(change); err != nil {
+			return err
+		}
+	}
+	c.warn(faults.FabricOf(c.draft.Result(), s.Config.Group).Access()...)
+	return nil
+}
+
+// checkRoles refuses a table that drops all roles by mistake, or that would lock its author out.
+func (s *SettingsHandlers) checkRoles(ctx context.Context, now, next *catalogv1.Access, actor string) error {
+	if faults.GrantsOnly(next) != nil && !access.Open(now) {
+		return status.Errorf(codes.FailedPrecondition, "the file has grants but no bindings, and it replaces the whole "+
+			"table, so everybody with a user certificate would have every role; add the %s that 'fanoutctl access list' "+
+			"shows, or use --force", phrase.Count(len(now.GetBindings()), "binding"))
+	}
+	person := access.Person{Name: actor}
+	if c, ok := guard.From(ctx); ok {
+		person = c.Person
+	}
+	if access.Check(next, person, access.Action{Verb: access.Administer, Group: s.Config.Group}) != nil {
+		return status.Errorf(codes.FailedPrecondition, "%s would no longer be an admin, and could not change "+
+			"this again; add {role: admin, users: [%s]}, or use --force", actor, actor)
+	}
+	return nil
+}
