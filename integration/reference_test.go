@@ -31,7 +31,8 @@ const (
 )
 
 // TestReferenceTree_Long powers off each machine of the tree that the manual builds, the first one for good. Meanwhile a
-// pipeline pushes and promotes, and nodes pull. No push is lost, no tag goes back, and each command works.
+// pipeline pushes and promotes, and nodes pull. No push is lost, no tag goes back, and each command works. At last, a
+// release waits for a canary that is off.
 func TestReferenceTree_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
@@ -61,6 +62,8 @@ func TestReferenceTree_Long(t *testing.T) {
 
 	w.stopJobs()
 	w.awaitPulls()
+	r.isSynced()
+	w.releaseWhileCanaryIsOff()
 	r.isSynced()
 	r.carol.prints("fanoutctl conflicts -o json", `"conflicts": ?\[\]`)
 	first := r.harbor.TagWrites(movingRef)[0] // by the pipeline
@@ -150,6 +153,37 @@ func (w *referenceWork) job() (err error) {
 	w.newest[movingRef], w.newest[promotedRef] = numbers[movingRef], numbers[build]
 	w.jobs.Add(1)
 	return nil
+}
+
+// releaseWhileCanaryIsOff promotes with the first plan of docs/rollouts.md. The other city gets nothing until the canary
+// is back, and then the rollout continues by itself.
+func (w *referenceWork) releaseWhileCanaryIsOff() {
+	const build, canary = "shop/web:canary", "hq/guangdong/shenzhen"
+	w.carol.add("root/canary.yaml", "{apiVersion: fanout/v1, kind: Plan, metadata: {name: canary}, spec: {waves: ["+
+		"{name: canary, groups: ["+canary+"], soak: 1s}, {name: all, groups: ['**']}]}}\n")
+	w.carol.run("fanoutctl apply -f canary.yaml --yes")
+	number, err := w.push(build)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.ci.run(w.ciEnv + " fanoutctl publish " + build + " --wait --staged")
+
+	w.machines["sz-a"].powerOff()
+	w.ci.run(w.ciEnv + " fanoutctl promote " + build + " --as stable --plan canary --yes")
+	w.carol.prints("fanoutctl rollout show "+promotedRef, `fanoutctl rollout skip \w+ `+canary)
+	w.carol.fails("fanoutctl rollout watch "+promotedRef+" --timeout 10s", "exit status 5")
+	for _, n := range w.nodes {
+		if int(n.has.Load()) == number {
+			w.t.Errorf("%s serves a release that the canary never had", n.from.name)
+		}
+	}
+
+	w.machines["sz-a"].powerOn()
+	w.carol.run("fanoutctl rollout watch " + promotedRef)
+	w.mu.Lock()
+	w.newest[promotedRef] = number
+	w.mu.Unlock()
+	w.awaitPulls()
 }
 
 // push pushes a new image to Harbor, and returns its number.
