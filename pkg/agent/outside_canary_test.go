@@ -223,3 +223,25 @@ func TestLabels_NotReceivedYet(t *testing.T) {
 		})
 	}
 }
+
+// TestLabels_ChangeDuringRollout: apply names the rollout and the group, also if it deletes the documents.
+func TestLabels_ChangeDuringRollout(t *testing.T) { inWorld(t, testLabelsChangeDuringRollout) }
+
+func testLabelsChangeDuringRollout(t *testing.T) {
+	c := startTwoCities(t)
+	c.setRings("main")
+	p := c.promoteByRings()
+	p.in("soaking", 0)
+	command := "fanoutctl rollout skip " + p.id + " hq/sz"
+	must(t, says(c.setRings("hold"), "the labels of hq/sz change during rollout "+p.id, command))
+	if got := c.setRings("main"); strings.Contains(got, p.id) {
+		t.Errorf("the labels fit the rollout again, but apply says %s", got)
+	}
+	must(t, says(c.hq.applyGroups(false), command))
+
+	c.setRings("main")
+	p.steer("abort")
+	if got := c.setRings("hold"); strings.Contains(got, p.id) {
+		t.Errorf("the rollout has ended, but apply says %s", got)
+	}
+}

@@ -32,11 +32,8 @@ func Labels(snap *catalog.Snapshot, g *treev1.GroupHealth) map[string]string {
 }
 
 // LabelWarnings returns what it means for the running rollouts if next replaces the Group documents. A rollout keeps
-// each group in its wave, and takes in the groups that its plan begins to select. next is nil if the documents stay.
+// each group in its wave, and takes in the groups that its plan begins to select.
 func LabelWarnings(snap *catalog.Snapshot, headquarters string, next *catalogv1.GroupConfigs) (warnings []string) {
-	if next == nil {
-		return nil
-	}
 	before, after := groupconfig.Labels(snap, headquarters, nil), groupconfig.Labels(snap, headquarters, next)
 	for _, r := range snap.Rollouts() {
 		if !catalog.Ended(r) && catalog.UndoneOf(r) == nil {

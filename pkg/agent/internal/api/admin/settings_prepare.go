@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -74,6 +75,7 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 	}
 	if groups != nil {
 		s.previewGroupConfigs(ctx, c, groups)
+		c.warn(rollout.LabelWarnings(snap, s.Config.Group, groups)...)
 	}
 	s.warnOfConsequences(c)
 	return c, nil
