@@ -28,11 +28,14 @@ const plan = `apiVersion: fanout/v1
 kind: Plan
 metadata: {name: canary}
 spec:
-  defaults: {maxConcurrent: %d, onOffline: %s}
+  defaults: {maxConcurrent: %d%s}
   waves:
   - {name: canary, groups: [hq, %s]}
   - {name: all, groups: ["**"], gates: {before: [{approval: {}}]}}
 `
+
+// byDefault stands for a plan that does not set onOffline.
+const byDefault = "the default"
 
 // How a release ends.
 const (
@@ -48,14 +51,18 @@ const (
 // group, and after an approval everywhere.
 func release(s *sim, r *rand.Rand) action {
 	services := pick(r, []string{"web"}, []string{"api"}, []string{"api", "web"})
-	canary, offline := pick(r, s.groups[1:]...), pick(r, "wait", "skip")
+	canary, offline := pick(r, s.groups[1:]...), pick(r, "wait", "skip", byDefault)
 	end := pick(r, succeeds, succeeds, backAtTheGate, backMidway, backAfterward, fixAtTheGate, fixMidway)
 	if s.holds > 0 && (end == backMidway || end == backAfterward) { // a fault could outlast the hold
 		end = backAtTheGate
 	}
 	what := fmt.Sprintf("release %v first to %s, %s for offline groups, and %s", services, canary.path, offline, end)
 	return action{what: what, locks: services, do: func() {
-		plan := fmt.Appendf(nil, plan, 1+r.IntN(3), offline, canary.path)
+		onOffline := ""
+		if offline != byDefault {
+			onOffline = ", onOffline: " + offline
+		}
+		plan := fmt.Appendf(nil, plan, 1+r.IntN(3), onOffline, canary.path)
 		first := s.startRelease(r, services, canary, &adminv1.StartRolloutRequest{Plan: plan})
 		if end != backAtTheGate && end != fixAtTheGate {
 			first.approve()
@@ -108,6 +115,7 @@ func (s *sim) startRelease(r *rand.Rand, services []string, canary *group, req *
 	p.expectAll(p.after, s.hq(), canary)
 	p.id = s.promote(req)
 	s.awaitPhase(p.id, "awaiting-approval")
+	p.checkCanary(canary)
 	for f, digest := range p.after {
 		for _, t := range withRegistry(s.sites) {
 			if g := t.group; g.private && g != s.hq() && g != canary && t.registry.has(f.repo, digest) {
@@ -116,6 +124,17 @@ func (s *sim) startRelease(r *rand.Rand, services []string, canary *group, req *
 		}
 	}
 	return p
+}
+
+// checkCanary checks that the first wave has not skipped its canary by default.
+func (p promotion) checkCanary(canary *group) {
+	r := p.rollout(p.id)
+	for _, g := range r.GetGroups() {
+		untested := g.GetGroup() == canary.path && len(g.GetReceipts()) == 0 && g.GetPhase() != "failed"
+		if untested && r.GetPlan().GetWaves()[0].GetNeedsCanary() {
+			p.fail("fails closed: rollout %s has passed %s, which is %s", p.id, canary.path, g.GetPhase())
+		}
+	}
 }
 
 func (p promotion) expectAll(digests map[*ref]string, groups ...*group) {
