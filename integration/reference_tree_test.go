@@ -64,7 +64,7 @@ func newReferenceTree(t *testing.T) *referenceTree {
 		t.Fatal(err)
 	}
 	first.run(`sed -i 's/users: \[admin\]/users: [root, carol]/' fabric/access.yaml`) // as its first line asks
-	first.run("fanoutctl apply -f fabric --prune --yes")
+	first.run("fanoutctl apply -f fabric --prune-all --yes")
 	r.carol = r.net.host("carol")
 	r.carol.run(first.run("fanoutctl token create --user carol"))
 
