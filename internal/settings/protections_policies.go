@@ -14,9 +14,10 @@ import (
 
 // rule is one pattern of a policy. The first rule that matches a repository applies.
 type rule struct {
-	pattern string
-	prefix  string            // of all names that it matches
-	policy  *catalogv1.Policy // nil: the default
+	pattern      string
+	alternatives []string
+	prefix       string            // of all names that it matches
+	policy       *catalogv1.Policy // nil: the default
 }
 
 func rulesOf(policies []*catalogv1.Policy) (rules []rule) {
@@ -25,22 +26,43 @@ func rulesOf(policies []*catalogv1.Policy) (rules []rule) {
 			if pattern.Repositories.Check(text) != nil { // an earlier release has stored it, and it matches nothing
 				continue
 			}
-			literal := text[:strings.IndexAny(text+"*", `*?[{\`)]
-			rules = append(rules, rule{text, strings.TrimSuffix(literal, "/"), p}) // a/** also matches a
+			rules = append(rules, ruleOf(text, p))
 		}
 	}
 	return rules
 }
 
-// overlaps reports whether a repository can match both rules.
-func (r rule) overlaps(other rule) bool {
-	if !strings.HasPrefix(r.prefix, other.prefix) && !strings.HasPrefix(other.prefix, r.prefix) {
+func ruleOf(text string, p *catalogv1.Policy) rule {
+	literal := text[:strings.IndexAny(text+"*", `*?[{\`)]
+	return rule{text, pattern.Alternatives(text), strings.TrimSuffix(literal, "/"), p} // a/** also matches a
+}
+
+// maxComparisons bounds the pairs of patterns that are compared in full. Each takes some microseconds.
+const maxComparisons = 100_000
+
+// comparisons counts those pairs.
+type comparisons int
+
+// overlap reports whether a repository can match both rules. After maxComparisons it finds only the obvious cases.
+func (n *comparisons) overlap(a, b rule) bool {
+	if a.pattern == b.pattern || a.pattern == pattern.Everything || b.pattern == pattern.Everything {
+		return true
+	}
+	if !strings.HasPrefix(a.prefix, b.prefix) && !strings.HasPrefix(b.prefix, a.prefix) {
 		return false
 	}
-	others := pattern.Alternatives(other.pattern)
-	return slices.ContainsFunc(pattern.Alternatives(r.pattern), func(a string) bool {
-		return slices.ContainsFunc(others, func(b string) bool { return pattern.Overlap(a, b) })
-	})
+	for _, x := range a.alternatives {
+		for _, y := range b.alternatives {
+			*n++
+			if *n > maxComparisons {
+				return false
+			}
+			if pattern.Overlap(x, y) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // ofPolicies compares patterns, so it also speaks of repositories that nobody has pushed yet. If it can't tell whether
@@ -49,22 +71,23 @@ func (l *losses) ofPolicies(before, after []*catalogv1.Policy) {
 	if slices.Equal(before, after) {
 		return
 	}
-	old, next := rulesOf(before), append(rulesOf(after), rule{pattern: pattern.Everything})
+	old, next := rulesOf(before), append(rulesOf(after), ruleOf(pattern.Everything, nil))
+	var n comparisons
 	for i, was := range old {
 		var taken []string // patterns whose repositories don't pass from was to the next rule
 		for _, earlier := range old[:i] {
-			if was.overlaps(earlier) {
+			if n.overlap(was, earlier) {
 				taken = append(taken, earlier.pattern)
 			}
 		}
 		for _, is := range next {
-			if !was.overlaps(is) {
+			if !n.overlap(was, is) {
 				continue
 			}
 			lost := policyLosses(was.policy, is.policy)
 			if len(lost) > 0 && !covers(taken, was.pattern) && !covers(taken, is.pattern) {
 				for _, loss := range lost {
-					l.add("%s %s", describeShared(was, is, taken), loss)
+					l.add("%s %s", n.describeShared(was, is, taken), loss)
 				}
 			}
 			if is.pattern == was.pattern {
@@ -73,17 +96,20 @@ func (l *losses) ofPolicies(before, after []*catalogv1.Policy) {
 			taken = append(taken, is.pattern)
 		}
 	}
+	if n > maxComparisons {
+		l.add("the policies have too many patterns that begin alike to compare them all; more protections may be gone")
+	}
 }
 
 // describeShared names the repositories that match two rules, and none of the patterns in taken.
-func describeShared(was, is rule, taken []string) string {
+func (n *comparisons) describeShared(was, is rule, taken []string) string {
 	text := "the part of " + was.pattern + " that matches " + is.pattern
 	if covers([]string{is.pattern}, was.pattern) {
 		text = was.pattern
 	} else if covers([]string{was.pattern}, is.pattern) {
 		text = is.pattern
 	}
-	except := slices.DeleteFunc(slices.Clone(taken), func(p string) bool { return !is.overlaps(rule{pattern: p}) })
+	except := slices.DeleteFunc(slices.Clone(taken), func(p string) bool { return !n.overlap(is, ruleOf(p, nil)) })
 	if len(except) == 0 {
 		return text
 	}

@@ -139,3 +139,15 @@ func TestRemovedProtections_MissesNoRepository(t *testing.T) {
 		}
 	}
 }
+
+// With too many patterns to compare, the obvious losses are still found, and a warning says that there may be others.
+func TestRemovedProtections_ManyPatterns(t *testing.T) {
+	p := &catalogv1.Policy{Name: "p", Delivery: catalog.DeliveryStaged}
+	for i := range 500 {
+		p.Repositories = append(p.Repositories, fmt.Sprint("*/", i))
+	}
+	got := RemovedProtections(Settings{Policies: []*catalogv1.Policy{p}}, Settings{}, nil)
+	if len(got) != 501 || !strings.HasPrefix(got[499], "*/499 no longer") || !strings.Contains(got[500], "too many patterns") {
+		t.Errorf("%d warnings: %q", len(got), got)
+	}
+}

@@ -2,6 +2,7 @@ package settings
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -21,6 +22,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/plan"
 )
 
+// maxWrong bounds the documents of a file whose errors are reported.
+const maxWrong = 100
+
 // Reader collects the settings of some files.
 type Reader struct {
 	Settings
@@ -29,12 +33,20 @@ type Reader struct {
 	seen map[string]string // where each kind and name was found
 }
 
-// Add reads a file with documents of any kinds. It returns all errors in it, each with its line.
+// Add reads a file with documents of any kinds. It returns the errors in it, each with its line.
 func (r *Reader) Add(name string, data []byte) error {
 	docs, err := split(name, data)
-	errs := []error{err}
+	if err != nil {
+		return err
+	}
+	var errs []error
 	for _, doc := range docs {
-		errs = append(errs, r.add(name, doc))
+		if len(errs) == maxWrong {
+			return errors.Join(append(errs, fmt.Errorf("%s: the other documents were not checked", name))...)
+		}
+		if err := r.add(name, doc); err != nil {
+			errs = append(errs, err)
+		}
 	}
 	return errors.Join(errs...)
 }
@@ -133,13 +145,21 @@ func (r *Reader) add(file string, doc document) error {
 }
 
 // parseDocument is Parse for one document of a file. The parser takes long to skip the lines before a document, so it
-// gets them only if a message needs the number of a line.
+// gets them only to number the lines of errors.
 func (r *Reader) parseDocument(file string, doc document) (name string, err error) {
-	var trial Reader
-	if _, err := trial.Parse(doc.kind, file, doc.text); err != nil || len(trial.Warnings) > 0 {
-		return r.Parse(doc.kind, file, doc.inPlace())
+	known := len(r.Warnings)
+	if name, err = r.Parse(doc.kind, file, doc.text); err != nil {
+		_, numbered := new(Reader).Parse(doc.kind, file, doc.inPlace())
+		return "", cmp.Or(numbered, err)
 	}
-	return r.Parse(doc.kind, file, doc.text)
+	for i := known; i < len(r.Warnings); i++ {
+		if w := &r.Warnings[i]; w.Line > 0 {
+			w.Line += doc.before
+		} else if w.File != "" {
+			w.Line = doc.line
+		}
+	}
+	return name, nil
 }
 
 // document is one YAML document of a file.

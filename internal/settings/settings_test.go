@@ -155,3 +155,11 @@ func TestAdd_FullWidthLabels(t *testing.T) {
 		}
 	}
 }
+
+func TestAdd_LinesOfWarnings(t *testing.T) {
+	var r Reader
+	err := r.Add("f.yaml", []byte(aPlan+budgetDoc("a", "0")+doc("Group", "g", "{groups: [hq/a], labels: {a: “b”}}")))
+	if err != nil || len(r.Warnings) != 2 || r.Warnings[0].Line != 10 || r.Warnings[1].Line != 12 {
+		t.Errorf("%v: %v", r.Warnings, err)
+	}
+}
