@@ -47,24 +47,24 @@ func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settin
 
 // announce records an event for each change of a draft that was committed.
 func (s *SettingsHandlers) announce(draft *catalog.SettingsDraft, actor string) {
-	after, by := draft.Result(), ", by "+actor
+	after := draft.Result()
 	for _, change := range draft.Changes() {
 		switch k := change.GetKind().(type) {
 		case *catalogv1.Change_SetBudgets:
-			s.Events.Normal("BudgetsSet", "", phrase.Count(len(after.Budgets()), "budget")+by)
+			s.Events.Normal("BudgetsSet", "", phrase.Count(len(after.Budgets()), "budget")+", by "+actor)
 		case *catalogv1.Change_SetPolicies:
-			s.Events.Normal("PoliciesSet", "", phrase.Count(len(after.Policies()), "policy", "policies")+by)
+			s.Events.Normal("PoliciesSet", "", phrase.Count(len(after.Policies()), "policy", "policies")+", by "+actor)
 		case *catalogv1.Change_SetPlan:
-			what := " stored"
+			what := k.SetPlan.GetName() + " stored"
 			if len(k.SetPlan.GetFile()) == 0 {
-				what = " deleted"
+				what = k.SetPlan.GetName() + " deleted"
 			}
-			s.Events.Normal("PlanSet", "", k.SetPlan.GetName()+what+by)
+			s.Events.Normal("PlanSet", "", what+", by "+actor)
 		case *catalogv1.Change_SetGroupConfigs:
-			s.Events.Normal("GroupConfigsSet", "", fmt.Sprint(len(after.GroupConfigs().GetConfigs()), by))
+			s.Events.Normal("GroupConfigsSet", "", fmt.Sprintf("%d, by %s", len(after.GroupConfigs().GetConfigs()), actor))
 		case *catalogv1.Change_SetAccess:
 			s.Events.Normal("AccessSet", "", phrase.Count(len(after.Access().GetBindings()), "binding")+" and "+
-				phrase.Count(len(after.Access().GetGrants()), "grant")+by)
+				phrase.Count(len(after.Access().GetGrants()), "grant")+", by "+actor)
 			return // the roles come last, and may take two changes
 		}
 	}
