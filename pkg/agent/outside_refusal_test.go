@@ -404,3 +404,42 @@ func TestRefusal_AttestationAtHeadquarters(t *testing.T) {
 		})
 	}
 }
+
+// TestRefusal_ScannedAgain: Harbor starts a scan a moment after the tag has moved, and refuses the image from then on.
+// Neither a promotion nor a rollback ends before that scan does.
+func TestRefusal_ScannedAgain(t *testing.T) { inWorld(t, testRefusalScannedAgain) }
+
+func testRefusalScannedAgain(t *testing.T) {
+	hq := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true})["hq-a"]
+	refuse := func(digests ...string) {
+		hq.faulty.SetProject("prod", harbortest.Project{
+			Vulnerable: digests, Metadata: map[string]string{"prevent_vul": "true", "auto_scan": "true"}})
+	}
+	refuse()
+	one, two := hq.build("prod/web", "1"), hq.build("prod/web", "2")
+	hq.promote("prod/web:1", "live", oneWave).ends(catalog.RolloutSucceeded)
+
+	var p startedRollout
+	waitsForScan := func(digest, phase string, move func()) {
+		t.Helper()
+		remove := hq.faulty.AddFault(harbortest.Fault{Match: func(r *http.Request) bool {
+			if r.Method == http.MethodPut && strings.HasSuffix(r.URL.Path, "/manifests/live") {
+				time.AfterFunc(time.Second, func() { refuse(digest) })
+			}
+			return false
+		}})
+		defer remove()
+		hq.faulty.AddFault(harbortest.Fault{Status: http.StatusOK, ContentType: "application/json",
+			Body:  `{"scan_overview": {"report": {"scan_status": "Running"}}}`,
+			Match: func(r *http.Request) bool { return r.URL.Query().Get("with_scan_overview") == "true" }})
+		move()
+		hq.stays(liveRef, digest)
+		if r := p.until("it is listed", func(*catalogv1.Rollout) error { return nil }); catalog.Ended(r) {
+			t.Fatalf("the rollout has ended as %s, although Harbor refuses its image", r.GetPhase())
+		}
+		refuse()
+		p.ends(phase)
+	}
+	waitsForScan(two, catalog.RolloutSucceeded, func() { p = hq.promote("prod/web:2", "live", oneWave) })
+	waitsForScan(one, catalog.RolloutRolledBack, func() { p.steer("rollback") })
+}

@@ -341,6 +341,9 @@ func (o *observer) site(
 	switch {
 	case accepted && causes.IsShadow(p.GetTrouble()) && !Watches(o.takeovers, h, ref.Repository):
 		return catalog.ObservedPending, "does not know yet that fanout took over " + ref.Repository
+	case v.Shows() && g.GetAttempts() > 0 && causes.IsPullRule(p.GetTrouble()):
+		// The site can't tell a rollback from a wave that will replace the refused image, so it reports the ref as held.
+		return catalog.ObservedPending, fmt.Sprintf("%s: %s", ref, p.GetReason())
 	case v.State == states.Unsubscribed, v.Shows(), accepted:
 		return catalog.ObservedDelivered, ""
 	case v.Cause == status.Cloned:

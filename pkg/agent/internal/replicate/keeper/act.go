@@ -22,6 +22,9 @@ func (k *Keeper) reconcileTag(ctx context.Context, ref catalog.Ref, why queue.Ca
 		return err
 	}
 	observed, refusal, err := k.Registry.Look(ctx, ref)
+	if served := observed != "" && refusal == nil; served && k.Registry.AwaitRescan(ctx, ref.Repository, observed) {
+		return k.reconcileTag(ctx, ref, why)
+	}
 	if err != nil {
 		return k.leaveUnread(f, err)
 	}

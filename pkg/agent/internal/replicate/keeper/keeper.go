@@ -54,6 +54,7 @@ type History interface {
 type Registry interface {
 	Observe(context.Context, catalog.Ref) (digest string, err error)
 	Look(context.Context, catalog.Ref) (digest string, refusal, err error)
+	AwaitRescan(ctx context.Context, repo, digest string) (waited bool)
 	CheckPlatforms(ctx context.Context, ref catalog.Ref, digest string) error
 	HandleRefusal(ctx context.Context, ref catalog.Ref, digest string, refusal error) *causes.RefusedError
 	IsListed(context.Context, catalog.Ref) (bool, error)

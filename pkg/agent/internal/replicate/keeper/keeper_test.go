@@ -81,6 +81,8 @@ func withSite(t *testing.T, test func(*testing.T, *site)) {
 func (s *site) Check(context.Context)   {}
 func (s *site) Recheck(context.Context) {}
 
+func (s *site) AwaitRescan(context.Context, string, string) bool { return false }
+
 func (s *site) must(err error) {
 	s.t.Helper()
 	if err != nil {

@@ -29,7 +29,11 @@ func (r *Registry) CheckPull(ctx context.Context, ref catalog.Ref, reference, di
 	if !r.RulesCount(ref) {
 		return nil
 	}
-	if err := r.Client.CheckPull(ctx, ref.Repository, reference); err != nil {
+	err := r.Client.CheckPull(ctx, ref.Repository, reference)
+	if err == nil && r.AwaitRescan(ctx, ref.Repository, digest) {
+		err = r.Client.CheckPull(ctx, ref.Repository, reference)
+	}
+	if err != nil {
 		return err
 	}
 	return r.CheckPlatforms(ctx, ref, digest)

@@ -37,6 +37,7 @@ type Registry struct {
 	subjects longSubjects
 	private  privateHolds
 	odd      oddBlobs
+	rescans  rescans
 }
 
 // Observe returns the digest that the registry shows for a ref; empty: the tag does not exist.

@@ -1,0 +1,72 @@
+package local
+
+import (
+	"context"
+	"maps"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// A Harbor project that scans on push starts a new scan a moment after each put of a manifest. If the project also
+// prevents vulnerable images, it refuses all tags of that image until the scan has succeeded. So a pull that works right
+// after a put proves nothing there.
+
+const (
+	// scanStart is how long Harbor may take to start that scan.
+	scanStart = 3 * time.Second
+	// rulesLast is how long the rules of a project are remembered, so that a backlog does not ask for them for each tag.
+	rulesLast = 10 * time.Second
+)
+
+// rescans remembers the puts whose scans may not have started yet. The zero value is ready to use.
+type rescans struct {
+	mu       sync.Mutex
+	puts     map[string]time.Time // by repository and digest
+	harmless map[string]time.Time // when each project was found not to refuse an image after a put
+}
+
+// PutManifest puts a manifest by its digest or under a tag, and notes that for AwaitRescan.
+func (r *Registry) PutManifest(ctx context.Context, repo, reference string, m registry.Manifest) error {
+	if !r.ServesAll() {
+		note := func() { r.rescans.note(&r.rescans.puts, repo+"@"+m.Digest, scanStart) }
+		note() // another worker may see the tag before the answer arrives
+		defer note()
+	}
+	return r.Client.PutManifest(ctx, repo, reference, m)
+}
+
+// AwaitRescan waits until a scan that this site's last put of an image causes has started. It reports whether it has
+// waited. If so, the registry must be asked again whether it serves the image.
+func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) bool {
+	s := &r.rescans
+	project, _, _ := strings.Cut(r.Store.Name(repo), "/")
+	s.mu.Lock()
+	put, harmless := s.puts[repo+"@"+digest], s.harmless[project]
+	s.mu.Unlock()
+	if time.Since(put) >= scanStart || time.Since(harmless) < rulesLast {
+		return false
+	}
+	rules, err := r.PullRules(ctx, repo)
+	if mayRefuse := rules.Scanned && rules.ScanOnPush || IsTemporary(err); !mayRefuse {
+		s.note(&s.harmless, project, rulesLast)
+		return false
+	}
+	wait.Sleep(ctx, scanStart-time.Since(put))
+	return true
+}
+
+// note stores the current time in one of the maps, and drops the entries that are older than keep.
+func (s *rescans) note(times *map[string]time.Time, key string, keep time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if *times == nil {
+		*times = map[string]time.Time{}
+	}
+	now := time.Now()
+	maps.DeleteFunc(*times, func(_ string, at time.Time) bool { return now.Sub(at) >= keep })
+	(*times)[key] = now
+}
