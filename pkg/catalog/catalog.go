@@ -154,6 +154,8 @@ type state struct {
 
 	freeze       *catalogv1.Freeze   // of this group; nil if none
 	freezesAbove []*catalogv1.Freeze // by group; replaced, never modified
+	freezesBelow []*catalogv1.Freeze // the same
+	frozenTags   sorted.Set[*catalogv1.FrozenTag]
 
 	rateOverride *catalogv1.RateOverride // of this group; nil if none
 
@@ -190,6 +192,7 @@ func New() *Machine {
 			resyncSeen: newSeen(),
 			conflicts:  sorted.New(lessConflict),
 			deletions:  newDeletionSet(),
+			frozenTags: newFrozenTags(),
 
 			rollouts: sorted.New(lessRollout),
 		},
@@ -296,7 +299,9 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 	case *catalogv1.Change_ObserveRollout:
 		refs, err = m.observeRollout(k.ObserveRollout)
 	case *catalogv1.Change_SetFreeze:
-		err = m.setFreeze(k.SetFreeze.GetFreeze())
+		err = m.setFreeze(k.SetFreeze)
+	case *catalogv1.Change_NoteFreezes:
+		err = m.noteFreezes(k.NoteFreezes)
 	case *catalogv1.Change_AddFreezeException:
 		err = m.addFreezeException(k.AddFreezeException, actor)
 	case *catalogv1.Change_SetFreezesAbove:
@@ -355,6 +360,7 @@ func (m *Machine) Snapshot() *Snapshot {
 		s.resyncSeen = m.resyncSeen.Copy()
 		s.conflicts = m.conflicts.Copy()
 		s.deletions = m.deletions.Copy()
+		s.frozenTags = m.frozenTags.Copy()
 
 		s.rollouts = m.rollouts.Copy()
 		m.snap = s

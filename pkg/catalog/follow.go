@@ -26,6 +26,9 @@ func (m *Machine) imports(im *catalogv1.Import) ([]Ref, *Refusal) {
 	if err := m.validateDifference(im); err != nil {
 		return nil, err
 	}
+	if err := validateFrozenTags(im.FrozenTags...); err != nil && m.level >= FreezeMemoryLevel {
+		return nil, err
+	}
 	if m.mayReplace(im) {
 		return m.importResync(im), nil
 	}
@@ -40,7 +43,7 @@ func (m *Machine) imports(im *catalogv1.Import) ([]Ref, *Refusal) {
 	if err := m.validateOrdinary(im); err != nil {
 		return nil, err
 	}
-	refs := m.applyRecords(im.Records, nil)
+	refs := m.applyRecords(im, nil)
 	m.adoptAncestors(im)
 	// The same batch may arrive twice, from an old root and a new one: the position stays where the later of
 	// them left it.
@@ -109,10 +112,11 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 		m.replacing = true
 		m.position = &catalogv1.Position{}
 		m.sums.Clear()
+		m.frozenTags.Clear()
 		m.served, m.wasComplete = nil, false
 	}
 	m.adoptAncestors(im)
-	refs := m.applyRecords(im.Records, func(ref Ref) { m.resyncSeen.Set(ref) })
+	refs := m.applyRecords(im, func(ref Ref) { m.resyncSeen.Set(ref) })
 	if !im.End {
 		// The epoch changes immediately, since the new records belong to it. The revision stays: everything
 		// up to it was received.
@@ -174,11 +178,15 @@ func (m *Machine) adoptAncestors(im *catalogv1.Import) {
 
 // applyRecords applies the records that are newer than the current ones, and calls named for each record.
 // Records of an epoch that is being replaced are older than any other.
-func (m *Machine) applyRecords(records []*catalogv1.Record, named func(Ref)) []Ref {
+func (m *Machine) applyRecords(im *catalogv1.Import, named func(Ref)) []Ref {
+	if m.level >= FreezeMemoryLevel {
+		m.addFrozenTags(im.FrozenTags...)
+	}
 	var refs []Ref
-	for _, rec := range records {
+	for _, rec := range im.Records {
 		ref := RefOf(rec)
 		if held, ok := m.get(ref); !ok || held.Revision < rec.Revision || m.outdated(ref) {
+			m.keepForFreezes(rec)
 			m.put(proto.CloneOf(rec))
 			refs = append(refs, ref)
 		}
@@ -278,7 +286,7 @@ func (s *Snapshot) UnnamedTombstones(end *catalogv1.Import) iter.Seq[*catalogv1.
 	}
 }
 
-// prune removes tombstones up to a revision, except recent purges.
+// prune removes tombstones up to a revision, except recent purges, and those of tags that a frozen group still has.
 func (m *Machine) prune(through uint64, early bool) ([]Ref, *Refusal) {
 	switch {
 	case m.position.Epoch == "" || m.resync != "":
@@ -293,6 +301,9 @@ func (m *Machine) prune(through uint64, early bool) ([]Ref, *Refusal) {
 	for rec := range m.records.opened(m.records.marked.Scan) {
 		if rec.Revision > through {
 			break
+		}
+		if m.frozenTag(RefOf(rec)) != nil {
+			continue
 		}
 		if Tombstone(rec) && (m.level < LifecycleLevel || !StillPurges(rec, m.time())) {
 			refs = append(refs, RefOf(rec))

@@ -27,7 +27,11 @@ const ExceptionLevel = 3
 
 // setFreeze starts or ends a freeze of this group. It changes no record: the group's members leave their tags
 // as they are while it is active.
-func (m *Machine) setFreeze(f *catalogv1.Freeze) *Refusal {
+func (m *Machine) setFreeze(set *catalogv1.SetFreeze) *Refusal {
+	f := set.GetFreeze()
+	if set.GetRestored() && m.level >= FreezeMemoryLevel {
+		return m.restoreFreeze(f)
+	}
 	if f == nil {
 		if m.freeze == nil {
 			return refuse(ErrUnchanged, "nothing is frozen here")
@@ -50,10 +54,16 @@ func (m *Machine) setFreeze(f *catalogv1.Freeze) *Refusal {
 	if m.level >= ExceptionLevel {
 		f.Exceptions = nil
 	}
+	if m.level >= FreezeMemoryLevel {
+		f.Revision = new((&Snapshot{state: m.state}).Reached().GetRevision())
+	}
 	if m.freeze != nil && m.freeze.Group == f.Group && m.freeze.Until.AsTime().After(now) {
 		f.Since = m.freeze.Since // it continues
 		if m.level >= ExceptionLevel {
 			f.Exceptions = m.freeze.Exceptions
+		}
+		if m.level >= FreezeMemoryLevel {
+			f.Revision = m.freeze.Revision
 		}
 	}
 	m.freeze = f

@@ -33,6 +33,7 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //   - 9: a record remembers its promotion, and subscribe.keep spares live and pinned images: see live.go.
 //     A wave waits for its canaries: see rollout_canary.go. A rollback notices that a skipped group has returned.
 //     Settings of several kinds change in one step: see apply_settings.go.
+//     A catalog remembers the freezes below it, and what frozen tags show: see freeze_memory.go.
 //
 // Raise the constant when a level has been released and another rule must change.
 const FeatureLevel = 9
@@ -63,5 +64,6 @@ func (s *Snapshot) Level() uint32 { return s.groupLevel }
 func (s *Snapshot) Portable() *Snapshot {
 	portable := *s
 	portable.groupLevel = 0
+	portable.freezesBelow, portable.frozenTags = nil, newFrozenTags() // the groups report their freezes again
 	return &portable
 }

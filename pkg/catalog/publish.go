@@ -260,6 +260,7 @@ func (m *Machine) commit(rec *catalogv1.Record) {
 		m.forgetDeletions(RefOf(rec), "") // the listed deletion was of another target, or has been applied
 	}
 	m.forgetLapses(RefOf(rec))
+	m.keepForFreezes(rec)
 	m.put(rec)
 	m.moveTo(&catalogv1.Position{Epoch: m.position.Epoch, Revision: rec.Revision, Sum: rec.Sum,
 		Scope: m.position.Scope})

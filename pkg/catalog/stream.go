@@ -103,6 +103,12 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 			put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Archived{Archived: a}})
 		}
 	}
+	for _, f := range s.freezesBelow {
+		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_FreezeBelow{FreezeBelow: f}})
+	}
+	for _, t := range s.frozenTags.Items() {
+		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_FrozenTag{FrozenTag: t}})
+	}
 	for rec := range s.Records() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Record{Record: s.withoutTraces(rec)}})
 	}
@@ -287,6 +293,14 @@ func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
 		}
 	case *catalogv1.SnapshotItem_Archived:
 		m.archived = append(m.archived, k.Archived) // finish checks them
+	case *catalogv1.SnapshotItem_FreezeBelow:
+		if refusal = validateWholeFreeze(k.FreezeBelow); refusal == nil {
+			m.setFreezeBelow(k.FreezeBelow)
+		}
+	case *catalogv1.SnapshotItem_FrozenTag:
+		if refusal = validateFrozenTags(k.FrozenTag); refusal == nil {
+			m.setFrozenTag(k.FrozenTag)
+		}
 	case *catalogv1.SnapshotItem_ResyncSeen:
 		for _, s := range k.ResyncSeen.Refs {
 			ref, err := ParseRef(s)

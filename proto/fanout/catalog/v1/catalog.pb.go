@@ -2315,6 +2315,7 @@ type Change struct {
 	//	*Change_SetRateOverride
 	//	*Change_SetGroupConfigs
 	//	*Change_ApplySettings
+	//	*Change_NoteFreezes
 	Kind          isChange_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2708,6 +2709,15 @@ func (x *Change) GetApplySettings() *ApplySettings {
 	return nil
 }
 
+func (x *Change) GetNoteFreezes() *NoteFreezes {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_NoteFreezes); ok {
+			return x.NoteFreezes
+		}
+	}
+	return nil
+}
+
 type isChange_Kind interface {
 	isChange_Kind()
 }
@@ -2908,6 +2918,11 @@ type Change_ApplySettings struct {
 	ApplySettings *ApplySettings `protobuf:"bytes,111,opt,name=apply_settings,json=applySettings,proto3,oneof"`
 }
 
+type Change_NoteFreezes struct {
+	// note_freezes stores what the frozen groups report. Feature level 9.
+	NoteFreezes *NoteFreezes `protobuf:"bytes,130,opt,name=note_freezes,json=noteFreezes,proto3,oneof"`
+}
+
 func (*Change_Found) isChange_Kind() {}
 
 func (*Change_Publish) isChange_Kind() {}
@@ -2985,6 +3000,8 @@ func (*Change_SetRateOverride) isChange_Kind() {}
 func (*Change_SetGroupConfigs) isChange_Kind() {}
 
 func (*Change_ApplySettings) isChange_Kind() {}
+
+func (*Change_NoteFreezes) isChange_Kind() {}
 
 // ApplySettings changes settings of several kinds in one step. It is refused as a whole if one of its changes is
 // refused, or if the settings are no longer those that its author has read.
@@ -3646,7 +3663,9 @@ type Import struct {
 	// decides. Feature level 5.
 	Difference bool `protobuf:"varint,30,opt,name=difference,proto3" json:"difference,omitempty"`
 	// partial is set if the catalog is a partial one after the resync. Feature level 5.
-	Partial       *Partial `protobuf:"bytes,31,opt,name=partial,proto3" json:"partial,omitempty"`
+	Partial *Partial `protobuf:"bytes,31,opt,name=partial,proto3" json:"partial,omitempty"`
+	// frozen_tags are those of the records. Feature level 9.
+	FrozenTags    []*FrozenTag `protobuf:"bytes,40,rep,name=frozen_tags,json=frozenTags,proto3" json:"frozen_tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3747,6 +3766,13 @@ func (x *Import) GetDifference() bool {
 func (x *Import) GetPartial() *Partial {
 	if x != nil {
 		return x.Partial
+	}
+	return nil
+}
+
+func (x *Import) GetFrozenTags() []*FrozenTag {
+	if x != nil {
+		return x.FrozenTags
 	}
 	return nil
 }
@@ -5052,6 +5078,8 @@ type SnapshotItem struct {
 	//	*SnapshotItem_Deletion
 	//	*SnapshotItem_Rollout
 	//	*SnapshotItem_Archived
+	//	*SnapshotItem_FreezeBelow
+	//	*SnapshotItem_FrozenTag
 	Kind          isSnapshotItem_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5184,6 +5212,24 @@ func (x *SnapshotItem) GetArchived() *ArchivedRollout {
 	return nil
 }
 
+func (x *SnapshotItem) GetFreezeBelow() *Freeze {
+	if x != nil {
+		if x, ok := x.Kind.(*SnapshotItem_FreezeBelow); ok {
+			return x.FreezeBelow
+		}
+	}
+	return nil
+}
+
+func (x *SnapshotItem) GetFrozenTag() *FrozenTag {
+	if x != nil {
+		if x, ok := x.Kind.(*SnapshotItem_FrozenTag); ok {
+			return x.FrozenTag
+		}
+	}
+	return nil
+}
+
 type isSnapshotItem_Kind interface {
 	isSnapshotItem_Kind()
 }
@@ -5238,6 +5284,16 @@ type SnapshotItem_Archived struct {
 	Archived *ArchivedRollout `protobuf:"bytes,21,opt,name=archived,proto3,oneof"`
 }
 
+type SnapshotItem_FreezeBelow struct {
+	// freeze_below is the freeze of a group below. Feature level 9.
+	FreezeBelow *Freeze `protobuf:"bytes,30,opt,name=freeze_below,json=freezeBelow,proto3,oneof"`
+}
+
+type SnapshotItem_FrozenTag struct {
+	// frozen_tag is what a tag shows in frozen groups. Feature level 9.
+	FrozenTag *FrozenTag `protobuf:"bytes,31,opt,name=frozen_tag,json=frozenTag,proto3,oneof"`
+}
+
 func (*SnapshotItem_Header) isSnapshotItem_Kind() {}
 
 func (*SnapshotItem_Record) isSnapshotItem_Kind() {}
@@ -5257,6 +5313,10 @@ func (*SnapshotItem_Deletion) isSnapshotItem_Kind() {}
 func (*SnapshotItem_Rollout) isSnapshotItem_Kind() {}
 
 func (*SnapshotItem_Archived) isSnapshotItem_Kind() {}
+
+func (*SnapshotItem_FreezeBelow) isSnapshotItem_Kind() {}
+
+func (*SnapshotItem_FrozenTag) isSnapshotItem_Kind() {}
 
 // SnapshotHeader contains the single values of the state.
 type SnapshotHeader struct {
@@ -8740,7 +8800,10 @@ type Freeze struct {
 	// until is when the freeze ends. It is always set.
 	Until *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=until,proto3" json:"until,omitempty"`
 	// exceptions are the rollbacks that change tags in spite of the freeze. Feature level 3.
-	Exceptions    []*FreezeException `protobuf:"bytes,10,rep,name=exceptions,proto3" json:"exceptions,omitempty"`
+	Exceptions []*FreezeException `protobuf:"bytes,10,rep,name=exceptions,proto3" json:"exceptions,omitempty"`
+	// revision is the last revision that the group had when the freeze started. Feature level 9. Absent: the freeze
+	// keeps away what was published after since.
+	Revision      *uint64 `protobuf:"varint,20,opt,name=revision,proto3,oneof" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8815,6 +8878,13 @@ func (x *Freeze) GetExceptions() []*FreezeException {
 		return x.Exceptions
 	}
 	return nil
+}
+
+func (x *Freeze) GetRevision() uint64 {
+	if x != nil && x.Revision != nil {
+		return *x.Revision
+	}
+	return 0
 }
 
 // FreezeException lets a rollout that was rolled back go back in a frozen group, too.
@@ -8985,7 +9055,10 @@ func (x *FrozenReturn) GetGroups() []string {
 type SetFreeze struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// freeze is the new freeze. Absent: the freeze is removed.
-	Freeze        *Freeze `protobuf:"bytes,1,opt,name=freeze,proto3" json:"freeze,omitempty"`
+	Freeze *Freeze `protobuf:"bytes,1,opt,name=freeze,proto3" json:"freeze,omitempty"`
+	// restored means that the group had this freeze before it lost its data. The freeze keeps its start and its
+	// exceptions. Feature level 9.
+	Restored      bool `protobuf:"varint,2,opt,name=restored,proto3" json:"restored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9025,6 +9098,13 @@ func (x *SetFreeze) GetFreeze() *Freeze {
 		return x.Freeze
 	}
 	return nil
+}
+
+func (x *SetFreeze) GetRestored() bool {
+	if x != nil {
+		return x.Restored
+	}
+	return false
 }
 
 // SetFreezesAbove stores the freezes of the groups above, as the parent reported them. Not at headquarters.
@@ -9069,6 +9149,271 @@ func (*SetFreezesAbove) Descriptor() ([]byte, []int) {
 func (x *SetFreezesAbove) GetFreezes() []*Freeze {
 	if x != nil {
 		return x.Freezes
+	}
+	return nil
+}
+
+// NoteFreezes stores what the frozen groups report, and drops what only ended freezes needed.
+type NoteFreezes struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// below are new or changed freezes of groups below this one.
+	Below []*Freeze `protobuf:"bytes,1,rep,name=below,proto3" json:"below,omitempty"`
+	// thawed are the groups below this one whose freezes have ended.
+	Thawed []string `protobuf:"bytes,2,rep,name=thawed,proto3" json:"thawed,omitempty"`
+	// tags have only reports, which are added to the stored ones.
+	Tags          []*FrozenTag `protobuf:"bytes,3,rep,name=tags,proto3" json:"tags,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NoteFreezes) Reset() {
+	*x = NoteFreezes{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[95]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NoteFreezes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NoteFreezes) ProtoMessage() {}
+
+func (x *NoteFreezes) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[95]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NoteFreezes.ProtoReflect.Descriptor instead.
+func (*NoteFreezes) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{95}
+}
+
+func (x *NoteFreezes) GetBelow() []*Freeze {
+	if x != nil {
+		return x.Below
+	}
+	return nil
+}
+
+func (x *NoteFreezes) GetThawed() []string {
+	if x != nil {
+		return x.Thawed
+	}
+	return nil
+}
+
+func (x *NoteFreezes) GetTags() []*FrozenTag {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+// FrozenTag says what a tag shows in frozen groups, where its record does not.
+type FrozenTag struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// repository is the repository of the tag.
+	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
+	// tag is the name of the tag.
+	Tag string `protobuf:"bytes,2,opt,name=tag,proto3" json:"tag,omitempty"`
+	// former are the records that were current when a freeze started.
+	Former []*FormerRecord `protobuf:"bytes,3,rep,name=former,proto3" json:"former,omitempty"`
+	// reports are from groups that show another image than that record says.
+	Reports       []*FrozenReport `protobuf:"bytes,4,rep,name=reports,proto3" json:"reports,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FrozenTag) Reset() {
+	*x = FrozenTag{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[96]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FrozenTag) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FrozenTag) ProtoMessage() {}
+
+func (x *FrozenTag) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[96]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FrozenTag.ProtoReflect.Descriptor instead.
+func (*FrozenTag) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{96}
+}
+
+func (x *FrozenTag) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *FrozenTag) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
+func (x *FrozenTag) GetFormer() []*FormerRecord {
+	if x != nil {
+		return x.Former
+	}
+	return nil
+}
+
+func (x *FrozenTag) GetReports() []*FrozenReport {
+	if x != nil {
+		return x.Reports
+	}
+	return nil
+}
+
+// FormerRecord is a record that was replaced during a freeze.
+type FormerRecord struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// record is the record. Absent: the tag did not exist yet.
+	Record *Record `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
+	// replaced_by is the revision of the next record.
+	ReplacedBy uint64 `protobuf:"varint,2,opt,name=replaced_by,json=replacedBy,proto3" json:"replaced_by,omitempty"`
+	// replaced_at is when the next record was published.
+	ReplacedAt    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=replaced_at,json=replacedAt,proto3" json:"replaced_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FormerRecord) Reset() {
+	*x = FormerRecord{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[97]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FormerRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FormerRecord) ProtoMessage() {}
+
+func (x *FormerRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[97]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FormerRecord.ProtoReflect.Descriptor instead.
+func (*FormerRecord) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{97}
+}
+
+func (x *FormerRecord) GetRecord() *Record {
+	if x != nil {
+		return x.Record
+	}
+	return nil
+}
+
+func (x *FormerRecord) GetReplacedBy() uint64 {
+	if x != nil {
+		return x.ReplacedBy
+	}
+	return 0
+}
+
+func (x *FormerRecord) GetReplacedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ReplacedAt
+	}
+	return nil
+}
+
+// FrozenReport is the image that a frozen group has reported for a tag.
+type FrozenReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group is the path of the group.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// digest is the digest that its tag shows.
+	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	// since is the start of the freeze for which the report counts.
+	Since         *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FrozenReport) Reset() {
+	*x = FrozenReport{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[98]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FrozenReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FrozenReport) ProtoMessage() {}
+
+func (x *FrozenReport) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[98]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FrozenReport.ProtoReflect.Descriptor instead.
+func (*FrozenReport) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{98}
+}
+
+func (x *FrozenReport) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *FrozenReport) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *FrozenReport) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
 	}
 	return nil
 }
@@ -9239,7 +9584,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05level\x18\x04 \x01(\rR\x05level\x12!\n" +
 	"\ftime_doubted\x18\x05 \x01(\bR\vtimeDoubted\x12\x1a\n" +
 	"\bchecksum\x18\n" +
-	" \x01(\tR\bchecksum\"\xec\x14\n" +
+	" \x01(\tR\bchecksum\"\xb2\x15\n" +
 	"\x06Change\x120\n" +
 	"\x05found\x18\x01 \x01(\v2\x18.fanout.catalog.v1.FoundH\x00R\x05found\x126\n" +
 	"\apublish\x18\x02 \x01(\v2\x1a.fanout.catalog.v1.PublishH\x00R\apublish\x12<\n" +
@@ -9284,7 +9629,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"setBudgets\x12P\n" +
 	"\x11set_rate_override\x18e \x01(\v2\".fanout.catalog.v1.SetRateOverrideH\x00R\x0fsetRateOverride\x12P\n" +
 	"\x11set_group_configs\x18n \x01(\v2\".fanout.catalog.v1.SetGroupConfigsH\x00R\x0fsetGroupConfigs\x12I\n" +
-	"\x0eapply_settings\x18o \x01(\v2 .fanout.catalog.v1.ApplySettingsH\x00R\rapplySettingsB\x06\n" +
+	"\x0eapply_settings\x18o \x01(\v2 .fanout.catalog.v1.ApplySettingsH\x00R\rapplySettings\x12D\n" +
+	"\fnote_freezes\x18\x82\x01 \x01(\v2\x1e.fanout.catalog.v1.NoteFreezesH\x00R\vnoteFreezesB\x06\n" +
 	"\x04kind\"\xbf\x01\n" +
 	"\rApplySettings\x123\n" +
 	"\achanges\x18\x01 \x03(\v2\x19.fanout.catalog.v1.ChangeR\achanges\x12%\n" +
@@ -9336,7 +9682,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bobserved\x18\x06 \x01(\bR\bobserved\x12 \n" +
 	"\vtraceparent\x18\a \x01(\tR\vtraceparent\x12\x14\n" +
 	"\x05purge\x18\x14 \x01(\bR\x05purge\x125\n" +
-	"\x06target\x18\x15 \x01(\v2\x1d.fanout.catalog.v1.DescriptorR\x06target\"\xa0\x03\n" +
+	"\x06target\x18\x15 \x01(\v2\x1d.fanout.catalog.v1.DescriptorR\x06target\"\xdf\x03\n" +
 	"\x06Import\x123\n" +
 	"\arecords\x18\x01 \x03(\v2\x19.fanout.catalog.v1.RecordR\arecords\x127\n" +
 	"\bposition\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x129\n" +
@@ -9349,7 +9695,9 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\n" +
 	"difference\x18\x1e \x01(\bR\n" +
 	"difference\x124\n" +
-	"\apartial\x18\x1f \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartialB\b\n" +
+	"\apartial\x18\x1f \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartial\x12=\n" +
+	"\vfrozen_tags\x18( \x03(\v2\x1c.fanout.catalog.v1.FrozenTagR\n" +
+	"frozenTagsB\b\n" +
 	"\x06_since\"8\n" +
 	"\x04Shed\x12\x1c\n" +
 	"\trevisions\x18\x01 \x03(\x04R\trevisions\x12\x12\n" +
@@ -9450,7 +9798,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x03(\v2\x19.fanout.catalog.v1.PolicyR\bpolicies\x121\n" +
 	"\x06freeze\x18\v \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\x127\n" +
 	"\breleased\x18\x14 \x03(\v2\x1b.fanout.catalog.v1.ReleasedR\breleased\x12!\n" +
-	"\fpruned_early\x18( \x01(\x04R\vprunedEarly\"\xe1\x04\n" +
+	"\fpruned_early\x18( \x01(\x04R\vprunedEarly\"\xe0\x05\n" +
 	"\fSnapshotItem\x12;\n" +
 	"\x06header\x18\x01 \x01(\v2!.fanout.catalog.v1.SnapshotHeaderH\x00R\x06header\x123\n" +
 	"\x06record\x18\x02 \x01(\v2\x19.fanout.catalog.v1.RecordH\x00R\x06record\x123\n" +
@@ -9462,7 +9810,10 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bconflict\x18\a \x01(\v2\x1b.fanout.catalog.v1.ConflictH\x00R\bconflict\x129\n" +
 	"\bdeletion\x18\b \x01(\v2\x1b.fanout.catalog.v1.DeletionH\x00R\bdeletion\x126\n" +
 	"\arollout\x18\x14 \x01(\v2\x1a.fanout.catalog.v1.RolloutH\x00R\arollout\x12@\n" +
-	"\barchived\x18\x15 \x01(\v2\".fanout.catalog.v1.ArchivedRolloutH\x00R\barchivedB\x06\n" +
+	"\barchived\x18\x15 \x01(\v2\".fanout.catalog.v1.ArchivedRolloutH\x00R\barchived\x12>\n" +
+	"\ffreeze_below\x18\x1e \x01(\v2\x19.fanout.catalog.v1.FreezeH\x00R\vfreezeBelow\x12=\n" +
+	"\n" +
+	"frozen_tag\x18\x1f \x01(\v2\x1c.fanout.catalog.v1.FrozenTagH\x00R\tfrozenTagB\x06\n" +
 	"\x04kind\"\xc3\n" +
 	"\n" +
 	"\x0eSnapshotHeader\x12\x16\n" +
@@ -9796,7 +10147,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\vSetPolicies\x125\n" +
 	"\bpolicies\x18\x01 \x03(\v2\x19.fanout.catalog.v1.PolicyR\bpolicies\x12\x18\n" +
 	"\acompare\x18\x02 \x01(\bR\acompare\x121\n" +
-	"\x06expect\x18\x03 \x03(\v2\x19.fanout.catalog.v1.PolicyR\x06expect\"\xee\x01\n" +
+	"\x06expect\x18\x03 \x03(\v2\x19.fanout.catalog.v1.PolicyR\x06expect\"\x9c\x02\n" +
 	"\x06Freeze\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x0e\n" +
@@ -9806,7 +10157,9 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\n" +
 	"exceptions\x18\n" +
 	" \x03(\v2\".fanout.catalog.v1.FreezeExceptionR\n" +
-	"exceptions\"\xc9\x01\n" +
+	"exceptions\x12\x1f\n" +
+	"\brevision\x18\x14 \x01(\x04H\x00R\brevision\x88\x01\x01B\v\n" +
+	"\t_revision\"\xc9\x01\n" +
 	"\x0fFreezeException\x12\x18\n" +
 	"\arollout\x18\x01 \x01(\tR\arollout\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\x12*\n" +
@@ -9820,11 +10173,33 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\tR\x06digest\x12\x16\n" +
 	"\x06before\x18\x04 \x01(\tR\x06before\x12\x16\n" +
-	"\x06groups\x18\x05 \x03(\tR\x06groups\">\n" +
+	"\x06groups\x18\x05 \x03(\tR\x06groups\"Z\n" +
 	"\tSetFreeze\x121\n" +
-	"\x06freeze\x18\x01 \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\"F\n" +
+	"\x06freeze\x18\x01 \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\x12\x1a\n" +
+	"\brestored\x18\x02 \x01(\bR\brestored\"F\n" +
 	"\x0fSetFreezesAbove\x123\n" +
-	"\afreezes\x18\x01 \x03(\v2\x19.fanout.catalog.v1.FreezeR\afreezes*v\n" +
+	"\afreezes\x18\x01 \x03(\v2\x19.fanout.catalog.v1.FreezeR\afreezes\"\x88\x01\n" +
+	"\vNoteFreezes\x12/\n" +
+	"\x05below\x18\x01 \x03(\v2\x19.fanout.catalog.v1.FreezeR\x05below\x12\x16\n" +
+	"\x06thawed\x18\x02 \x03(\tR\x06thawed\x120\n" +
+	"\x04tags\x18\x03 \x03(\v2\x1c.fanout.catalog.v1.FrozenTagR\x04tags\"\xb1\x01\n" +
+	"\tFrozenTag\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x01 \x01(\tR\n" +
+	"repository\x12\x10\n" +
+	"\x03tag\x18\x02 \x01(\tR\x03tag\x127\n" +
+	"\x06former\x18\x03 \x03(\v2\x1f.fanout.catalog.v1.FormerRecordR\x06former\x129\n" +
+	"\areports\x18\x04 \x03(\v2\x1f.fanout.catalog.v1.FrozenReportR\areports\"\x9f\x01\n" +
+	"\fFormerRecord\x121\n" +
+	"\x06record\x18\x01 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\x12\x1f\n" +
+	"\vreplaced_by\x18\x02 \x01(\x04R\n" +
+	"replacedBy\x12;\n" +
+	"\vreplaced_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"replacedAt\"n\n" +
+	"\fFrozenReport\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\x120\n" +
+	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since*v\n" +
 	"\bObstacle\x12\x18\n" +
 	"\x14OBSTACLE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rOBSTACLE_NONE\x10\x01\x12\x13\n" +
@@ -9845,7 +10220,7 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 99)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 103)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Obstacle)(0),                 // 0: fanout.catalog.v1.Obstacle
 	(Cover_Kind)(0),               // 1: fanout.catalog.v1.Cover.Kind
@@ -9945,41 +10320,45 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*FrozenReturn)(nil),          // 95: fanout.catalog.v1.FrozenReturn
 	(*SetFreeze)(nil),             // 96: fanout.catalog.v1.SetFreeze
 	(*SetFreezesAbove)(nil),       // 97: fanout.catalog.v1.SetFreezesAbove
-	nil,                           // 98: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 99: fanout.catalog.v1.GroupValues.LabelsEntry
-	nil,                           // 100: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 101: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 102: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 103: google.protobuf.Duration
-	(*Signature)(nil),             // 104: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 105: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 106: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 107: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 108: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 109: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 110: fanout.catalog.v1.SetAuthority
-	(*SetBudgets)(nil),            // 111: fanout.catalog.v1.SetBudgets
-	(*SetRateOverride)(nil),       // 112: fanout.catalog.v1.SetRateOverride
-	(*Access)(nil),                // 113: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 114: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 115: fanout.catalog.v1.RateOverride
+	(*NoteFreezes)(nil),           // 98: fanout.catalog.v1.NoteFreezes
+	(*FrozenTag)(nil),             // 99: fanout.catalog.v1.FrozenTag
+	(*FormerRecord)(nil),          // 100: fanout.catalog.v1.FormerRecord
+	(*FrozenReport)(nil),          // 101: fanout.catalog.v1.FrozenReport
+	nil,                           // 102: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 103: fanout.catalog.v1.GroupValues.LabelsEntry
+	nil,                           // 104: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 105: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 106: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 107: google.protobuf.Duration
+	(*Signature)(nil),             // 108: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 109: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 110: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 111: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 112: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 113: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 114: fanout.catalog.v1.SetAuthority
+	(*SetBudgets)(nil),            // 115: fanout.catalog.v1.SetBudgets
+	(*SetRateOverride)(nil),       // 116: fanout.catalog.v1.SetRateOverride
+	(*Access)(nil),                // 117: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 118: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 119: fanout.catalog.v1.RateOverride
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	3,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
 	3,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	102, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	102, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	106, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	106, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
 	66,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	103, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	104, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	107, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	108, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
 	5,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	102, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	102, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	102, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	106, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	106, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	106, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
 	6,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
-	102, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
-	102, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
-	102, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
+	106, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
+	106, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
+	106, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
 	7,   // 15: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
 	10,  // 16: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
 	11,  // 17: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
@@ -9988,24 +10367,24 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	15,  // 20: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
 	13,  // 21: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
 	9,   // 22: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	98,  // 23: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	102, // 23: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
 	9,   // 24: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
 	23,  // 25: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
 	24,  // 26: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	103, // 27: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	107, // 27: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
 	20,  // 28: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
 	19,  // 29: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
 	20,  // 30: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
-	99,  // 31: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
+	103, // 31: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
 	21,  // 32: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
 	21,  // 33: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
 	10,  // 34: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
-	100, // 35: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	104, // 35: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
 	15,  // 36: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
 	26,  // 37: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
 	12,  // 38: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
 	20,  // 39: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
-	102, // 40: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	106, // 40: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
 	28,  // 41: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
 	33,  // 42: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
 	34,  // 43: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
@@ -10030,165 +10409,176 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	96,  // 62: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
 	97,  // 63: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
 	32,  // 64: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	105, // 65: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	109, // 65: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
 	30,  // 66: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	106, // 67: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	107, // 68: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	108, // 69: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	109, // 70: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	110, // 71: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	110, // 67: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	111, // 68: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	112, // 69: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	113, // 70: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	114, // 71: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
 	89,  // 72: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
 	91,  // 73: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
 	94,  // 74: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
 	52,  // 75: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
 	38,  // 76: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	111, // 77: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	112, // 78: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	115, // 77: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	116, // 78: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
 	22,  // 79: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
 	29,  // 80: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
-	28,  // 81: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
-	67,  // 82: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
-	31,  // 83: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	4,   // 84: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	3,   // 85: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 86: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	102, // 87: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	102, // 88: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	35,  // 89: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	102, // 90: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	3,   // 91: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 92: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	7,   // 93: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	8,   // 94: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	15,  // 95: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 96: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	7,   // 97: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	15,  // 98: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	7,   // 99: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	15,  // 100: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	16,  // 101: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	17,  // 102: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	25,  // 103: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	3,   // 104: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	102, // 105: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	102, // 106: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	102, // 107: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	47,  // 108: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	102, // 109: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	4,   // 110: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	25,  // 111: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	8,   // 112: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	68,  // 113: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	67,  // 114: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	93,  // 115: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	72,  // 116: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	57,  // 117: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	4,   // 118: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	16,  // 119: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	25,  // 120: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	59,  // 121: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	58,  // 122: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	47,  // 123: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	50,  // 124: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	68,  // 125: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	88,  // 126: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	7,   // 127: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	8,   // 128: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	102, // 129: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	17,  // 130: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	15,  // 131: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	67,  // 132: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	93,  // 133: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	93,  // 134: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	39,  // 135: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	40,  // 136: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	113, // 137: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	114, // 138: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	90,  // 139: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	72,  // 140: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	88,  // 141: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	74,  // 142: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	115, // 143: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	13,  // 144: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	61,  // 145: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	103, // 146: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	62,  // 147: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	62,  // 148: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	65,  // 149: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	103, // 150: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	101, // 151: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	63,  // 152: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	64,  // 153: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	103, // 154: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	103, // 155: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	3,   // 156: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 157: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	103, // 158: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	69,  // 159: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	60,  // 160: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	75,  // 161: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	79,  // 162: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	102, // 163: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	102, // 164: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	81,  // 165: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	71,  // 166: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	73,  // 167: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	69,  // 168: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	3,   // 169: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 170: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	70,  // 171: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	1,   // 172: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	102, // 173: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	71,  // 174: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	102, // 175: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	102, // 176: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	76,  // 177: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	73,  // 178: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	102, // 179: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	102, // 180: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	103, // 181: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	77,  // 182: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	76,  // 183: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	102, // 184: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	103, // 185: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	103, // 186: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	102, // 187: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	78,  // 188: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	102, // 189: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	102, // 190: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	102, // 191: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	103, // 192: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	80,  // 193: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 194: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	102, // 195: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	102, // 196: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	102, // 197: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	2,   // 198: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	68,  // 199: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	86,  // 200: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	87,  // 201: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	103, // 202: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	85,  // 203: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 204: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	103, // 205: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	78,  // 206: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	102, // 207: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	88,  // 208: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	102, // 209: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	67,  // 210: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	67,  // 211: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	102, // 212: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	102, // 213: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	94,  // 214: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	102, // 215: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	95,  // 216: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	93,  // 217: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	93,  // 218: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	219, // [219:219] is the sub-list for method output_type
-	219, // [219:219] is the sub-list for method input_type
-	219, // [219:219] is the sub-list for extension type_name
-	219, // [219:219] is the sub-list for extension extendee
-	0,   // [0:219] is the sub-list for field type_name
+	98,  // 81: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
+	28,  // 82: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
+	67,  // 83: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
+	31,  // 84: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	4,   // 85: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	3,   // 86: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 87: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	106, // 88: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	106, // 89: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	35,  // 90: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	106, // 91: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	3,   // 92: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 93: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	7,   // 94: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	8,   // 95: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	15,  // 96: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 97: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	99,  // 98: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	7,   // 99: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	15,  // 100: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	7,   // 101: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	15,  // 102: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	16,  // 103: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	17,  // 104: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	25,  // 105: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	3,   // 106: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	106, // 107: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	106, // 108: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	106, // 109: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	47,  // 110: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	106, // 111: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	4,   // 112: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	25,  // 113: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	8,   // 114: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	68,  // 115: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	67,  // 116: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	93,  // 117: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	72,  // 118: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	57,  // 119: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	4,   // 120: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	16,  // 121: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	25,  // 122: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	59,  // 123: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	58,  // 124: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	47,  // 125: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	50,  // 126: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	68,  // 127: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	88,  // 128: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	93,  // 129: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
+	99,  // 130: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
+	7,   // 131: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	8,   // 132: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	106, // 133: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	17,  // 134: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	15,  // 135: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	67,  // 136: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	93,  // 137: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	93,  // 138: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	39,  // 139: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	40,  // 140: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	117, // 141: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	118, // 142: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	90,  // 143: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	72,  // 144: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	88,  // 145: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	74,  // 146: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	119, // 147: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	13,  // 148: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	61,  // 149: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	107, // 150: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	62,  // 151: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	62,  // 152: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	65,  // 153: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	107, // 154: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	105, // 155: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	63,  // 156: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	64,  // 157: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	107, // 158: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	107, // 159: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	3,   // 160: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 161: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	107, // 162: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	69,  // 163: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	60,  // 164: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	75,  // 165: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	79,  // 166: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	106, // 167: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	106, // 168: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	81,  // 169: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	71,  // 170: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	73,  // 171: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	69,  // 172: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	3,   // 173: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 174: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	70,  // 175: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	1,   // 176: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	106, // 177: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	71,  // 178: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	106, // 179: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	106, // 180: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	76,  // 181: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	73,  // 182: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	106, // 183: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	106, // 184: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	107, // 185: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	77,  // 186: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	76,  // 187: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	106, // 188: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	107, // 189: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	107, // 190: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	106, // 191: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	78,  // 192: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	106, // 193: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	106, // 194: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	106, // 195: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	107, // 196: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	80,  // 197: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 198: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	106, // 199: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	106, // 200: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	106, // 201: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	2,   // 202: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	68,  // 203: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	86,  // 204: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	87,  // 205: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	107, // 206: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	85,  // 207: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 208: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	107, // 209: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	78,  // 210: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	106, // 211: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	88,  // 212: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	106, // 213: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	67,  // 214: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	67,  // 215: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	106, // 216: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	106, // 217: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	94,  // 218: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	106, // 219: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	95,  // 220: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	93,  // 221: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	93,  // 222: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	93,  // 223: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	99,  // 224: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	100, // 225: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	101, // 226: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	4,   // 227: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	106, // 228: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	106, // 229: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	230, // [230:230] is the sub-list for method output_type
+	230, // [230:230] is the sub-list for method input_type
+	230, // [230:230] is the sub-list for extension type_name
+	230, // [230:230] is the sub-list for extension extendee
+	0,   // [0:230] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -10240,6 +10630,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_SetRateOverride)(nil),
 		(*Change_SetGroupConfigs)(nil),
 		(*Change_ApplySettings)(nil),
+		(*Change_NoteFreezes)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[34].OneofWrappers = []any{}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[53].OneofWrappers = []any{
@@ -10253,18 +10644,21 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*SnapshotItem_Deletion)(nil),
 		(*SnapshotItem_Rollout)(nil),
 		(*SnapshotItem_Archived)(nil),
+		(*SnapshotItem_FreezeBelow)(nil),
+		(*SnapshotItem_FrozenTag)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[59].OneofWrappers = []any{
 		(*Gate_Approval)(nil),
 		(*Gate_Check)(nil),
 	}
+	file_fanout_catalog_v1_catalog_proto_msgTypes[90].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   99,
+			NumMessages:   103,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1422,7 +1422,10 @@ type Welcome struct {
 	// child has not accepted this epoch. No records follow.
 	ForeignEpoch bool `protobuf:"varint,6,opt,name=foreign_epoch,json=foreignEpoch,proto3" json:"foreign_epoch,omitempty"`
 	// relay is the site of the member that relays the stream. Empty: the child is connected to the leader.
-	Relay         string `protobuf:"bytes,7,opt,name=relay,proto3" json:"relay,omitempty"`
+	Relay string `protobuf:"bytes,7,opt,name=relay,proto3" json:"relay,omitempty"`
+	// freezes are those that the child group and the groups below it have reported last. Only a child without a
+	// catalog gets them.
+	Freezes       []*v1.Freeze `protobuf:"bytes,10,rep,name=freezes,proto3" json:"freezes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1504,6 +1507,13 @@ func (x *Welcome) GetRelay() string {
 		return x.Relay
 	}
 	return ""
+}
+
+func (x *Welcome) GetFreezes() []*v1.Freeze {
+	if x != nil {
+		return x.Freezes
+	}
+	return nil
 }
 
 // Parents lists the members of the parent group from which blobs can be fetched.
@@ -1725,7 +1735,9 @@ type Records struct {
 	// difference is set within a resync that leaves out what the child holds.
 	Difference bool `protobuf:"varint,52,opt,name=difference,proto3" json:"difference,omitempty"`
 	// partial is set within a resync that leads to the partial catalog in the hello.
-	Partial       bool `protobuf:"varint,53,opt,name=partial,proto3" json:"partial,omitempty"`
+	Partial bool `protobuf:"varint,53,opt,name=partial,proto3" json:"partial,omitempty"`
+	// frozen_tags are those of the records, if the child can't know them.
+	FrozenTags    []*v1.FrozenTag `protobuf:"bytes,60,rep,name=frozen_tags,json=frozenTags,proto3" json:"frozen_tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1828,6 +1840,13 @@ func (x *Records) GetPartial() bool {
 		return x.Partial
 	}
 	return false
+}
+
+func (x *Records) GetFrozenTags() []*v1.FrozenTag {
+	if x != nil {
+		return x.FrozenTags
+	}
+	return nil
 }
 
 // Heartbeat keeps the stream alive and lets the child compute how far it is behind.
@@ -5208,7 +5227,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x04kind\"G\n" +
 	"\bRedirect\x12%\n" +
 	"\x0efabric_address\x18\x01 \x01(\tR\rfabricAddress\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\tR\x05group\"\x95\x02\n" +
+	"\x05group\x18\x02 \x01(\tR\x05group\"\xca\x02\n" +
 	"\aWelcome\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x127\n" +
@@ -5216,7 +5235,9 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\tancestors\x18\x04 \x03(\v2\x1b.fanout.catalog.v1.AncestorR\tancestors\x121\n" +
 	"\aparents\x18\x05 \x01(\v2\x17.fanout.tree.v1.ParentsR\aparents\x12#\n" +
 	"\rforeign_epoch\x18\x06 \x01(\bR\fforeignEpoch\x12\x14\n" +
-	"\x05relay\x18\a \x01(\tR\x05relay\"\xa9\x01\n" +
+	"\x05relay\x18\a \x01(\tR\x05relay\x123\n" +
+	"\afreezes\x18\n" +
+	" \x03(\v2\x19.fanout.catalog.v1.FreezeR\afreezes\"\xa9\x01\n" +
 	"\aParents\x126\n" +
 	"\amembers\x18\x01 \x03(\v2\x1c.fanout.tree.v1.ParentMemberR\amembers\x120\n" +
 	"\x03all\x18\x02 \x01(\v2\x1e.fanout.tree.v1.GroupAddressesR\x03all\x124\n" +
@@ -5228,7 +5249,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12%\n" +
 	"\x0efabric_address\x18\x02 \x01(\tR\rfabricAddress\x12\x16\n" +
 	"\x06shared\x18\x03 \x01(\tR\x06shared\x12\x12\n" +
-	"\x04well\x18\x04 \x01(\bR\x04well\"\x86\x03\n" +
+	"\x04well\x18\x04 \x01(\bR\x04well\"\xc5\x03\n" +
 	"\aRecords\x123\n" +
 	"\arecords\x18\x01 \x03(\v2\x19.fanout.catalog.v1.RecordR\arecords\x12:\n" +
 	"\tmanifests\x18\x02 \x03(\v2\x1c.fanout.transfer.v1.ManifestR\tmanifests\x127\n" +
@@ -5241,7 +5262,9 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\n" +
 	"difference\x184 \x01(\bR\n" +
 	"difference\x12\x18\n" +
-	"\apartial\x185 \x01(\bR\apartialB\b\n" +
+	"\apartial\x185 \x01(\bR\apartial\x12=\n" +
+	"\vfrozen_tags\x18< \x03(\v2\x1c.fanout.catalog.v1.FrozenTagR\n" +
+	"frozenTagsB\b\n" +
 	"\x06_since\"\xec\x03\n" +
 	"\tHeartbeat\x127\n" +
 	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x12.\n" +
@@ -5632,17 +5655,18 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*v1.Holding)(nil),            // 66: fanout.catalog.v1.Holding
 	(*v1.Partial)(nil),            // 67: fanout.catalog.v1.Partial
 	(*v1.Ancestor)(nil),           // 68: fanout.catalog.v1.Ancestor
-	(*v11.Manifest)(nil),          // 69: fanout.transfer.v1.Manifest
-	(*timestamppb.Timestamp)(nil), // 70: google.protobuf.Timestamp
-	(*v1.Freeze)(nil),             // 71: fanout.catalog.v1.Freeze
-	(*durationpb.Duration)(nil),   // 72: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 73: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 74: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 75: fanout.catalog.v1.RateOverride
-	(*v1.GroupValues)(nil),        // 76: fanout.catalog.v1.GroupValues
-	(v11.DeltaStep)(0),            // 77: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 78: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 79: fanout.catalog.v1.Change
+	(*v1.Freeze)(nil),             // 69: fanout.catalog.v1.Freeze
+	(*v11.Manifest)(nil),          // 70: fanout.transfer.v1.Manifest
+	(*v1.FrozenTag)(nil),          // 71: fanout.catalog.v1.FrozenTag
+	(*timestamppb.Timestamp)(nil), // 72: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 73: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 74: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 75: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 76: fanout.catalog.v1.RateOverride
+	(*v1.GroupValues)(nil),        // 77: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 78: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 79: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 80: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	39,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
@@ -5669,115 +5693,117 @@ var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	63,  // 21: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
 	68,  // 22: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	20,  // 23: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	22,  // 24: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	21,  // 25: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 26: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
-	61,  // 27: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	69,  // 28: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	63,  // 29: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	64,  // 30: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	63,  // 31: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	70,  // 32: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	71,  // 33: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
-	25,  // 34: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 35: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	62,  // 36: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
-	6,   // 37: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	72,  // 38: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	70,  // 39: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	37,  // 40: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
-	27,  // 41: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	70,  // 42: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
-	29,  // 43: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
-	30,  // 44: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	37,  // 45: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	41,  // 46: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	63,  // 47: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	57,  // 48: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	70,  // 49: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	64,  // 50: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	73,  // 51: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	71,  // 52: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	70,  // 53: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	64,  // 54: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	74,  // 55: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	75,  // 56: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	76,  // 57: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	70,  // 58: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	36,  // 59: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	36,  // 60: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	70,  // 61: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	70,  // 62: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	70,  // 63: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	70,  // 64: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	64,  // 65: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	70,  // 66: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	39,  // 67: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	35,  // 68: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	70,  // 69: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	34,  // 70: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	70,  // 71: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	32,  // 72: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	31,  // 73: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	39,  // 74: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	33,  // 75: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	39,  // 76: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	70,  // 77: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	70,  // 78: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	39,  // 79: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	40,  // 80: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	38,  // 81: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	70,  // 82: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	77,  // 83: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	78,  // 84: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	28,  // 85: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	43,  // 86: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	58,  // 87: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	45,  // 88: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	22,  // 89: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	22,  // 90: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	25,  // 91: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 92: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	43,  // 93: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 94: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	21,  // 95: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 96: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	79,  // 97: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	48,  // 98: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	61,  // 99: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	59,  // 100: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	60,  // 101: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	52,  // 102: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	49,  // 103: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	53,  // 104: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	78,  // 105: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	50,  // 106: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	54,  // 107: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	14,  // 108: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	42,  // 109: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	46,  // 110: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 111: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 112: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 113: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	49,  // 114: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 115: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 116: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 117: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 118: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	44,  // 119: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	47,  // 120: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 121: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 122: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 123: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	50,  // 124: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 125: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 126: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 127: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	118, // [118:128] is the sub-list for method output_type
-	108, // [108:118] is the sub-list for method input_type
-	108, // [108:108] is the sub-list for extension type_name
-	108, // [108:108] is the sub-list for extension extendee
-	0,   // [0:108] is the sub-list for field type_name
+	69,  // 24: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
+	22,  // 25: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
+	21,  // 26: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 27: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
+	61,  // 28: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	70,  // 29: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	63,  // 30: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	64,  // 31: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	71,  // 32: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	63,  // 33: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	72,  // 34: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	69,  // 35: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	25,  // 36: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 37: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
+	62,  // 38: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	6,   // 39: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
+	73,  // 40: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	72,  // 41: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	37,  // 42: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	27,  // 43: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	72,  // 44: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	29,  // 45: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
+	30,  // 46: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
+	37,  // 47: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	41,  // 48: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	63,  // 49: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	57,  // 50: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	72,  // 51: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	64,  // 52: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	74,  // 53: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	69,  // 54: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	72,  // 55: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	64,  // 56: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	75,  // 57: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	76,  // 58: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	77,  // 59: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	72,  // 60: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	36,  // 61: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	36,  // 62: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	72,  // 63: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	72,  // 64: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	72,  // 65: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	72,  // 66: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	64,  // 67: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	72,  // 68: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	39,  // 69: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	35,  // 70: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	72,  // 71: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	34,  // 72: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	72,  // 73: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	32,  // 74: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	31,  // 75: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	39,  // 76: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	33,  // 77: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	39,  // 78: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	72,  // 79: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	72,  // 80: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	39,  // 81: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	40,  // 82: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	38,  // 83: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	72,  // 84: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	78,  // 85: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	79,  // 86: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	28,  // 87: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	43,  // 88: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	58,  // 89: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	45,  // 90: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	22,  // 91: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	22,  // 92: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	25,  // 93: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 94: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	43,  // 95: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 96: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	21,  // 97: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 98: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	80,  // 99: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	48,  // 100: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	61,  // 101: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	59,  // 102: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	60,  // 103: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	52,  // 104: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	49,  // 105: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	53,  // 106: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	79,  // 107: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	50,  // 108: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	54,  // 109: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	14,  // 110: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	42,  // 111: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	46,  // 112: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 113: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 114: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 115: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	49,  // 116: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 117: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 118: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 119: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 120: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	44,  // 121: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	47,  // 122: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 123: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 124: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 125: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	50,  // 126: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 127: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 128: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 129: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	120, // [120:130] is the sub-list for method output_type
+	110, // [110:120] is the sub-list for method input_type
+	110, // [110:110] is the sub-list for extension type_name
+	110, // [110:110] is the sub-list for extension extendee
+	0,   // [0:110] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }

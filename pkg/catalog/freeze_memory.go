@@ -1,0 +1,364 @@
+package catalog
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/sorted"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// This file keeps what a frozen group needs after it has lost a machine: its freeze, and what its tags showed.
+// DESIGN.md has the model.
+
+// FreezeMemoryLevel is the feature level from which a catalog remembers the freezes below it, and frozen tags.
+const FreezeMemoryLevel = 9
+
+// maxFrozenTag bounds what is stored of one tag, in bytes. For further freezes, the tag is not known.
+const maxFrozenTag = 512 << 10
+
+func newFrozenTags() sorted.Set[*catalogv1.FrozenTag] {
+	return sorted.New(func(a, b *catalogv1.FrozenTag) bool { return frozenRef(a).Compare(frozenRef(b)) < 0 })
+}
+
+func frozenRef(t *catalogv1.FrozenTag) Ref { return Ref{t.GetRepository(), t.GetTag()} }
+
+func emptyFrozenTag(ref Ref) *catalogv1.FrozenTag {
+	return &catalogv1.FrozenTag{Repository: ref.Repository, Tag: ref.Tag}
+}
+
+// frozenTag returns what is stored of a tag, or nil.
+func (s *state) frozenTag(ref Ref) *catalogv1.FrozenTag {
+	if s.frozenTags.Len() == 0 {
+		return nil
+	}
+	t, _ := s.frozenTags.Get(emptyFrozenTag(ref))
+	return t
+}
+
+// HasFrozenTags reports whether anything is stored of the tags of frozen groups.
+func (s *Snapshot) HasFrozenTags() bool { return s.frozenTags.Len() > 0 }
+
+// FreezesBelow returns the freezes that the groups below have reported last, ordered by group. Some may have expired.
+// The result is shared: read only.
+func (s *Snapshot) FreezesBelow() []*catalogv1.Freeze { return s.freezesBelow }
+
+// AllFreezes returns the freezes that are active at a time: of this group, and of those above and below it.
+func (s *Snapshot) AllFreezes(now time.Time) []*catalogv1.Freeze { return s.allFreezes(now) }
+
+func (s *state) allFreezes(now time.Time) (active []*catalogv1.Freeze) {
+	for _, list := range [][]*catalogv1.Freeze{s.freezesAbove, {s.freeze}, s.freezesBelow} {
+		for _, f := range list {
+			if f != nil && f.Until.AsTime().After(now) {
+				active = append(active, f)
+			}
+		}
+	}
+	return active
+}
+
+// FirstFreeze returns the oldest of the freezes that keep a record's tag unchanged, or nil.
+func FirstFreeze(freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) (first *catalogv1.Freeze) {
+	for i, f := range freezes {
+		applies, _ := FrozenBy(freezes[i:i+1], rec, now)
+		if applies != nil && (first == nil || f.GetSince().AsTime().Before(first.GetSince().AsTime())) {
+			first = f
+		}
+	}
+	return first
+}
+
+// precedes reports whether a change came before a freeze.
+func precedes(revision uint64, published *timestamppb.Timestamp, f *catalogv1.Freeze) bool {
+	if f.Revision != nil {
+		return revision <= f.GetRevision()
+	}
+	return !published.AsTime().After(f.GetSince().AsTime())
+}
+
+func recordPrecedes(rec *catalogv1.Record, f *catalogv1.Freeze) bool {
+	return precedes(rec.GetRevision(), rec.GetPublishedAt(), f)
+}
+
+// wasCurrent reports whether a former record was the current one when a freeze started.
+func wasCurrent(former *catalogv1.FormerRecord, f *catalogv1.Freeze) bool {
+	return recordPrecedes(former.Record, f) && !precedes(former.ReplacedBy, former.ReplacedAt, f)
+}
+
+// hasOneImage reports whether a tag has never had another image.
+func hasOneImage(rec *catalogv1.Record) bool { return len(knownDigests(rec)) <= 1 }
+
+// AtFreeze returns the record that the tag of rec had when a freeze started, or nil if the tag is newer. known is false
+// if that record was replaced before this catalog learned of the freeze.
+func (s *Snapshot) AtFreeze(f *catalogv1.Freeze, rec *catalogv1.Record) (then *catalogv1.Record, known bool) {
+	if recordPrecedes(rec, f) {
+		return rec, true
+	}
+	if former := formerAt(s.frozenTag(RefOf(rec)), f); former != nil {
+		return former.Record, true
+	}
+	return nil, hasOneImage(rec)
+}
+
+func formerAt(t *catalogv1.FrozenTag, f *catalogv1.Freeze) *catalogv1.FormerRecord {
+	for _, former := range t.GetFormer() {
+		if wasCurrent(former, f) {
+			return former
+		}
+	}
+	return nil
+}
+
+// ReportedFrozen returns the image that a group has reported for a tag during a freeze, if that is not the one of
+// AtFreeze. Otherwise it returns "".
+func (s *Snapshot) ReportedFrozen(f *catalogv1.Freeze, ref Ref, group string) string {
+	for _, r := range s.frozenTag(ref).GetReports() {
+		if r.Group == group && proto.Equal(r.Since, f.Since) {
+			return r.Digest
+		}
+	}
+	return ""
+}
+
+// RepositoryAtFreeze returns a catalog with only one repository, as it was when a freeze started.
+func (s *Snapshot) RepositoryAtFreeze(f *catalogv1.Freeze, repo string) *Snapshot {
+	past := *s
+	past.records = newRecordSet()
+	for rec := range s.Repository(repo) {
+		if then, _ := s.AtFreeze(f, rec); then != nil {
+			past.records.put(then)
+		}
+	}
+	return &past
+}
+
+// FormerRecords returns the replaced records of a ref that frozen groups still show.
+func (s *Snapshot) FormerRecords(ref Ref) (records []*catalogv1.Record) {
+	for _, former := range s.frozenTag(ref).GetFormer() {
+		if former.Record != nil {
+			records = append(records, former.Record)
+		}
+	}
+	return records
+}
+
+// FrozenContent returns the images that a tag may still show in frozen groups.
+func (s *Snapshot) FrozenContent(ref Ref) (content []Target) {
+	for _, rec := range s.FormerRecords(ref) {
+		content = append(content, Content(rec)...)
+	}
+	for _, r := range s.frozenTag(ref).GetReports() {
+		content = append(content, Target{Descriptor: &catalogv1.Descriptor{Digest: r.Digest}})
+	}
+	return content
+}
+
+// FrozenTagFor returns a copy of what a child must learn of a tag, or nil. The child has seen the records up to a
+// revision, and has stored those itself.
+func (s *Snapshot) FrozenTagFor(ref Ref, child string, seen uint64) *catalogv1.FrozenTag {
+	stored := s.frozenTag(ref)
+	if stored == nil {
+		return nil
+	}
+	needed := neededBy(stored, slices.DeleteFunc(s.allFreezes(time.Time{}), func(f *catalogv1.Freeze) bool {
+		return !grouppath.Within(f.Group, child) && !grouppath.Within(child, f.Group)
+	}))
+	out := emptyFrozenTag(ref)
+	for _, former := range needed.Former {
+		if cmp.Or(former.Record.GetRevision(), former.ReplacedBy) > seen {
+			out.Former = append(out.Former, &catalogv1.FormerRecord{
+				Record: Within(former.Record, child), ReplacedBy: former.ReplacedBy, ReplacedAt: former.ReplacedAt})
+		}
+	}
+	for _, r := range needed.Reports {
+		if seen == 0 && grouppath.Within(r.Group, child) {
+			out.Reports = append(out.Reports, r)
+		}
+	}
+	if len(out.Former)+len(out.Reports) == 0 {
+		return nil
+	}
+	return out
+}
+
+// neededBy returns the parts of a tag that some freezes need.
+func neededBy(t *catalogv1.FrozenTag, freezes []*catalogv1.Freeze) *catalogv1.FrozenTag {
+	out := emptyFrozenTag(frozenRef(t))
+	for _, former := range t.Former {
+		if slices.ContainsFunc(freezes, func(f *catalogv1.Freeze) bool { return wasCurrent(former, f) }) {
+			out.Former = append(out.Former, former)
+		}
+	}
+	for _, r := range t.Reports {
+		if slices.ContainsFunc(freezes, func(f *catalogv1.Freeze) bool { return proto.Equal(r.Since, f.Since) }) {
+			out.Reports = append(out.Reports, r)
+		}
+	}
+	return out
+}
+
+// keepForFreezes stores the record that next is about to replace, if a freeze needs it. Most new tags never get a second
+// image, so nothing is stored of them until they do.
+func (m *Machine) keepForFreezes(next *catalogv1.Record) {
+	freezes := m.allFreezes(m.time())
+	if m.level < FreezeMemoryLevel || len(freezes) == 0 {
+		return
+	}
+	ref := RefOf(next)
+	held, ok := m.get(ref)
+	if !ok || m.outdated(ref) {
+		return
+	}
+	getsSecondImage := hasOneImage(held) && !hasOneImage(next)
+	for _, f := range freezes {
+		if recordPrecedes(next, f) || formerAt(m.frozenTag(ref), f) != nil {
+			continue
+		}
+		more := emptyFrozenTag(ref)
+		switch {
+		case recordPrecedes(held, f):
+			more.Former = []*catalogv1.FormerRecord{
+				{Record: m.withoutTraces(held), ReplacedBy: next.Revision, ReplacedAt: next.PublishedAt}}
+		case getsSecondImage:
+			more.Former = []*catalogv1.FormerRecord{{ReplacedBy: held.Revision, ReplacedAt: held.PublishedAt}}
+		}
+		m.addFrozenTags(more)
+	}
+}
+
+// addFrozenTags adds the former records and the reports that are not stored yet.
+func (m *Machine) addFrozenTags(tags ...*catalogv1.FrozenTag) {
+	for _, more := range tags {
+		t := emptyFrozenTag(frozenRef(more))
+		stored := m.frozenTag(frozenRef(more))
+		t.Former, t.Reports = slices.Clone(stored.GetFormer()), slices.Clone(stored.GetReports())
+		for _, former := range more.Former {
+			same := func(o *catalogv1.FormerRecord) bool {
+				return o.Record.GetRevision() == former.Record.GetRevision() && o.ReplacedBy == former.ReplacedBy
+			}
+			if !slices.ContainsFunc(t.Former, same) {
+				t.Former = append(t.Former, proto.CloneOf(former))
+			}
+		}
+		for _, r := range more.Reports {
+			same := func(o *catalogv1.FrozenReport) bool { return o.Group == r.Group && proto.Equal(o.Since, r.Since) }
+			if !slices.ContainsFunc(t.Reports, same) {
+				t.Reports = append(t.Reports, proto.CloneOf(r))
+			}
+		}
+		if proto.Size(t) <= maxFrozenTag {
+			m.setFrozenTag(t)
+		}
+	}
+}
+
+func (m *Machine) setFrozenTag(t *catalogv1.FrozenTag) {
+	if len(t.Former)+len(t.Reports) == 0 {
+		m.frozenTags.Delete(t)
+	} else {
+		m.frozenTags.Set(t)
+	}
+}
+
+// noteFreezes stores what the frozen groups report, and drops what no freeze needs any more.
+func (m *Machine) noteFreezes(n *catalogv1.NoteFreezes) *Refusal {
+	if m.level < FreezeMemoryLevel {
+		return refuse(ErrUnknown, "a member of this group is too old to remember freezes: upgrade its agent")
+	}
+	for _, f := range n.GetBelow() {
+		if err := validateWholeFreeze(f); err != nil {
+			return err
+		}
+	}
+	if err := validateFrozenTags(n.GetTags()...); err != nil {
+		return err
+	}
+	m.freezesBelow = slices.DeleteFunc(slices.Clone(m.freezesBelow), func(f *catalogv1.Freeze) bool {
+		return slices.Contains(n.GetThawed(), f.Group)
+	})
+	for _, f := range n.GetBelow() {
+		m.setFreezeBelow(proto.CloneOf(f))
+	}
+	m.addFrozenTags(n.GetTags()...)
+
+	// While the clock is in doubt, no freeze counts as expired.
+	now := m.time()
+	if m.doubted {
+		now = time.Time{}
+	}
+	freezes := m.allFreezes(now)
+	for _, t := range m.frozenTags.Items() {
+		if needed := neededBy(t, freezes); len(needed.Former) < len(t.Former) || len(needed.Reports) < len(t.Reports) {
+			m.setFrozenTag(needed)
+		}
+	}
+	return nil
+}
+
+// setFreezeBelow adds or replaces a freeze. No snapshot may share freezesBelow.
+func (m *Machine) setFreezeBelow(f *catalogv1.Freeze) {
+	if i, found := slices.BinarySearchFunc(m.freezesBelow, f, compareFreezes); found {
+		m.freezesBelow[i] = f
+	} else {
+		m.freezesBelow = slices.Insert(m.freezesBelow, i, f)
+	}
+}
+
+// restoreFreeze sets the freeze that this group had before it lost its data. If a person was faster and has frozen the
+// group again, that freeze continues the lost one.
+func (m *Machine) restoreFreeze(lost *catalogv1.Freeze) *Refusal {
+	if err := validateWholeFreeze(lost); err != nil {
+		return err
+	}
+	f := proto.CloneOf(lost)
+	if again := m.freeze; again != nil {
+		f.Reason, f.By, f.Until = again.Reason, again.By, again.Until
+	}
+	m.freeze = f
+	return nil
+}
+
+// ValidFreeze reports whether a catalog accepts a freeze that another group reports.
+func ValidFreeze(f *catalogv1.Freeze) bool { return validateWholeFreeze(f) == nil }
+
+func validateWholeFreeze(f *catalogv1.Freeze) *Refusal {
+	if err := validateFreeze(f); err != nil {
+		return err
+	}
+	return validateExceptions(f)
+}
+
+func validateFrozenTags(tags ...*catalogv1.FrozenTag) *Refusal {
+	for _, t := range tags {
+		ref := frozenRef(t)
+		if err := ref.validate(); err != nil {
+			return err
+		}
+		for _, former := range t.Former {
+			rec := former.GetRecord()
+			if former.GetReplacedBy() <= rec.GetRevision() || rec != nil && RefOf(rec) != ref {
+				return refuse(ErrInvalid, "%s: a former record does not belong before revision %d", ref, former.GetReplacedBy())
+			}
+			if rec == nil {
+				continue
+			}
+			if err := validateRecord(rec); err != nil {
+				return err
+			}
+		}
+		for _, r := range t.Reports {
+			if err := validateGroupPath(r.GetGroup()); err != nil {
+				return err
+			}
+			if !ValidDigest(r.GetDigest()) {
+				return refuse(ErrInvalid, "%s: a frozen group reports the digest %s", ref, quote(r.GetDigest()))
+			}
+		}
+	}
+	return nil
+}
