@@ -11,6 +11,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 const everywhere = `{name: all, groups: ["**"]}`
@@ -34,10 +35,10 @@ func (s *site) build(repo string, tags ...string) (digest string) {
 	return digest
 }
 
-// releaseTags returns the sorted tags of a repository, without signatures and pins.
+// releaseTags returns the sorted tags of a repository, without signatures, pins and holds.
 func (s *site) releaseTags(repo string) (tags []string) {
 	for tag, err := range s.registry.Tags(s.t.Context(), repo) {
-		if err == nil && catalog.IsRelease(tag) {
+		if err == nil && catalog.IsRelease(tag) && !registry.IsHoldTag(tag) {
 			tags = append(tags, tag)
 		}
 	}

@@ -19,6 +19,8 @@ type Facts struct {
 	Shadow bool
 	// Frozen means that a freeze keeps the tag as it is.
 	Frozen bool
+	// HadImage means that the tag is missing, and had an image in this group when that freeze started.
+	HadImage bool
 
 	// Overwritten means that a delivery has replaced a push which is not published.
 	Overwritten bool
@@ -102,7 +104,7 @@ const (
 	Pause
 	// StandBy: another member may have changed the shared storage. Try again later.
 	StandBy
-	// Freeze: deliver only the content, and leave the tag.
+	// Freeze: deliver only the content, and leave the tag. A missing tag gets the image that it had.
 	Freeze
 	// Watch: only report the verdict, since the repository is in shadow mode.
 	Watch
@@ -150,7 +152,7 @@ func Decide(f Facts) Decision {
 		d.Withdraw, d.Deletion = f.Deletion != nil, nil
 	}
 	rules := []func(){
-		d.overwritten, d.newest, d.platforms, d.expiry, d.signature, d.sweep, d.announced, d.losses,
+		d.overwritten, d.newest, d.platforms, d.expiry, d.signature, d.refill, d.sweep, d.announced, d.losses,
 		d.earlierImage, d.intact, d.conflict, d.freeze, d.shared,
 	}
 	if f.Shadow {
@@ -237,6 +239,15 @@ func (d *decider) signature() {
 	}
 	if left, _ := d.ask(LeftWithImage); left {
 		d.Verdict, d.Withdraw = verdict(Accept, "deleted with its image; both are held"), d.Deletion != nil
+	}
+}
+
+// refill gives a new or wiped registry a frozen tag, even if the catalog has deleted it since, or newer tags have taken
+// its place.
+func (d *decider) refill() {
+	lost := d.Base.Digest == "" || d.Distrusted
+	if d.HadImage && lost && !d.live() {
+		d.Verdict = verdict(Deliver, "the frozen group had this tag")
 	}
 }
 
@@ -340,7 +351,8 @@ func (d *decider) freeze() {
 	case Remove, Trim:
 		d.Moves = true
 	}
-	if d.Moves && d.Frozen {
+	refills := d.HadImage && d.Action == Deliver && !d.live()
+	if d.Frozen && (d.Moves || refills) {
 		d.Next = Freeze
 	}
 }

@@ -21,6 +21,9 @@ import (
 // what is in flight. It calls report when it knows the settings from headquarters.
 func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *treev1.Welcome, routes *parentRoutes,
 	hello *treev1.Hello, report func()) error {
+	if err := a.restoreFreezes(h.ctx, w.GetFreezes()); err != nil {
+		return err
+	}
 	ancestors, demand := w.GetAncestors(), hello.GetDemand()
 	var access *catalogv1.Access // as the parent reported it last
 	var rest restingReceiver
@@ -67,7 +70,7 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			if err := a.noteUnpublished(k.Heartbeat.GetUnpublished()); err != nil {
 				return err
 			}
-			if err := a.noteFreezes(h.ctx, w.GetGroup(), k.Heartbeat.GetFreezes()); err != nil {
+			if err := a.noteFreezes(h.ctx, w.GetGroup(), k.Heartbeat); err != nil {
 				return err
 			}
 			if told := k.Heartbeat.GetAccess(); told != nil {
@@ -78,6 +81,9 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			}
 			if err := a.noteAccess(h.ctx, w, access); err != nil {
 				return err
+			}
+			if hello.GetPartial() != nil && a.l.n.fillsFrozen(a.l.n.Catalog()) {
+				return fmt.Errorf("%w: the group is frozen, and needs the records of older tags", errAgain)
 			}
 			report()
 		case *treev1.AttachResponse_Parents:
@@ -95,13 +101,13 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 
 // noteFreezes stores the freezes above this group if they changed. A parent knows its own freeze and those
 // above it. Freezes of groups between the parent and this one, as when this one is attached to a fallback
-// parent, stay.
-func (a *attachClient) noteFreezes(ctx context.Context, parent string, told []*catalogv1.Freeze) error {
+// parent, stay. A parent without a catalog may have lost its data, so it ends no freeze.
+func (a *attachClient) noteFreezes(ctx context.Context, parent string, h *treev1.Heartbeat) error {
 	n, now := a.l.n, a.l.n.cfg.Env.Now()
 	known := slices.DeleteFunc(n.Catalog().Freezes(now),
 		func(f *catalogv1.Freeze) bool { return f.GetGroup() == n.cfg.Group })
 	var above []*catalogv1.Freeze
-	for _, f := range told {
+	for _, f := range h.GetFreezes() {
 		switch {
 		case !grouppath.Within(parent, f.GetGroup()):
 			return message.Errorf("group %.80q reports a freeze of %.80q, which is not above it", parent,
@@ -111,7 +117,9 @@ func (a *attachClient) noteFreezes(ctx context.Context, parent string, told []*c
 		}
 	}
 	for _, f := range known {
-		if grouppath.Below(f.GetGroup(), parent) {
+		told := slices.ContainsFunc(above, func(o *catalogv1.Freeze) bool { return o.GetGroup() == f.GetGroup() })
+		mayBeLost := !told && h.GetPosition().GetEpoch() == ""
+		if mayBeLost || grouppath.Below(f.GetGroup(), parent) {
 			above = append(above, f)
 		}
 	}
@@ -121,6 +129,7 @@ func (a *attachClient) noteFreezes(ctx context.Context, parent string, told []*c
 	if sameFreezes(above, known) {
 		return nil
 	}
+	a.awaitLevel() // a new group stores the frozen tags of its first records only at its full level
 	results, err := a.l.propose(ctx, actor, []*catalogv1.Change{
 		{Kind: &catalogv1.Change_SetFreezesAbove{SetFreezesAbove: &catalogv1.SetFreezesAbove{Freezes: above}}}})
 	if err != nil {
@@ -183,6 +192,7 @@ func importOf(r *treev1.Records, ancestors []*catalogv1.Ancestor, demand *catalo
 	return &catalogv1.Import{
 		Records: r.GetRecords(), Position: r.GetPosition(), Ancestors: ancestors, Demand: demand,
 		Resync: r.GetResync(), End: r.GetEnd(), Pruned: r.GetPruned(), Since: r.Since, Difference: r.GetDifference(),
+		FrozenTags: r.GetFrozenTags(),
 	}
 }
 

@@ -151,7 +151,7 @@ func (s *childSender) welcome() error {
 	}
 	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Welcome{Welcome: &treev1.Welcome{
 		Group: n.cfg.Group, Site: n.cfg.Site, Position: v.Position(), Ancestors: snap.Ancestors(),
-		Parents: s.parents, ForeignEpoch: s.foreign, Relay: relayOf(s.stream.Context()),
+		Parents: s.parents, ForeignEpoch: s.foreign, Relay: relayOf(s.stream.Context()), Freezes: s.lostFreezes(snap),
 	}}})
 }
 
@@ -159,6 +159,9 @@ func (s *childSender) welcome() error {
 // catalog, whatever it has.
 func (s *childSender) relation(v catalog.View) catalog.Relation {
 	r := v.Relation(s.feed.At)
+	if r == catalog.RelationFollows && s.feed.At.GetEpoch() == "" && s.concernsFreeze() {
+		return catalog.RelationResync // only that has all frozen tags, and shows when the child has all records
+	}
 	if r == catalog.RelationForeign && s.accepted != "" && s.accepted == v.Position().GetEpoch() {
 		return catalog.RelationResync
 	}
@@ -198,7 +201,7 @@ func (s *childSender) step(whole bool) (more bool, err error) {
 	if v.IsPartial() {
 		share = 1 // its changes can't be split
 	}
-	records, reached, ok := s.feed.Changes(v, s.l.n.messageBudget(share))
+	records, reached, ok := s.feed.Changes(v, s.budget(share))
 	if !ok {
 		return true, s.resync(v)
 	}
@@ -215,6 +218,7 @@ func (s *childSender) step(whole bool) (more bool, err error) {
 
 func (s *childSender) send(r *treev1.Records) error {
 	s.offer.announceDemand(r)
+	r.FrozenTags = s.frozenTags(r)
 	r.Records = s.l.n.trust.signRecords(r.Records, s.group, s.l.n.Catalog())
 	if s.l.n.trust.current() != s.trust {
 		// The child needs a new signing key before the records that it has signed.
@@ -322,7 +326,7 @@ func (s *childSender) resync(v catalog.View) error {
 		s.feed.Begin(v, randomID())
 		s.l.n.metrics.resyncs.Inc()
 	}
-	id, part := s.feed.Next(v, s.l.n.messageBudget(s.share))
+	id, part := s.feed.Next(v, s.budget(s.share))
 	r := &treev1.Records{
 		Records: part.Records, Position: part.Position, Resync: id, End: part.End, Pruned: v.Pruned(), Since: &part.Since,
 		Difference: part.Difference, Partial: v.IsPartial(),

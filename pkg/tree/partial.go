@@ -10,7 +10,16 @@ import (
 
 // wantedPartial returns the partial catalog that this group asks its parent for; nil if it needs all records.
 func (n *Node) wantedPartial(snap *catalog.Snapshot) *catalogv1.Partial {
+	if n.fillsFrozen(snap) {
+		return nil
+	}
 	return snap.WantedPartial(n.cfg.Group, cmp.Or(n.wantedSettings(snap), snap.Settings()).GetSubscribe())
+}
+
+// fillsFrozen reports whether the group is frozen, and its catalog is not partial yet. It must not become so, since it
+// would lack the tags that the group kept when the freeze started.
+func (n *Node) fillsFrozen(snap *catalog.Snapshot) bool {
+	return len(snap.Freezes(n.cfg.Env.Now())) > 0 && snap.Partial() == nil
 }
 
 // awaitLevel lets a new group that may keep few tags raise its feature level before it takes records. Otherwise its parent

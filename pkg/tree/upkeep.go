@@ -25,6 +25,7 @@ func (l *leadership) reconcile() {
 	defer stopChanged()
 	tick := time.NewTicker(n.cfg.Timeouts.Stream)
 	defer tick.Stop()
+	var freezes freezeNotes
 	for {
 		snap := n.Catalog()
 		l.table.NoteContact(l.group)
@@ -43,6 +44,9 @@ func (l *leadership) reconcile() {
 			if err := l.applyUpkeep(); err != nil && l.ctx.Err() == nil {
 				n.log.Warn("updating the group's catalog", "error", err)
 			}
+		}
+		if err := l.rememberFreezes(&freezes); err != nil && l.ctx.Err() == nil {
+			n.log.Warn("storing what frozen groups report", "error", err)
 		}
 		select {
 		case <-l.ctx.Done():

@@ -5,6 +5,7 @@
 import { language } from "./words.js";
 
 const zh = {
+  "frozen-image-lost": ["分组已冻结，而没有站点能提供该标签在冻结前的镜像", "如果该镜像已彻底丢失，请解冻，让该站点获取当前的镜像"],
   "platforms-refused": ["镜像仓库只接受包含全部平台的索引，而该站点只订阅了部分平台", "删除该站点配置中的 subscribe.platforms，并重启 Agent"],
   "quota": ["该项目的配额已用完", "提高该项目的配额"],
   "pull-rule": ["镜像仓库的规则禁止拉取该标签的内容，例如含漏洞或未签名的镜像", "按该项目的要求扫描、签名或修复镜像"],

@@ -71,6 +71,7 @@ func (s *GroupHandlers) setFreezeBelow(
 	}
 	return atGroupBelow(ctx, s.Base, actor, what, req.GetGroup(), req, adminv1.AdminServiceClient.SetFreeze,
 		func(resp *adminv1.SetFreezeResponse) {
+			s.awaitRemembered(ctx, req.GetGroup(), resp.GetFreeze())
 			switch {
 			case !s.Config.Headquarters():
 			case resp.GetThawed():
@@ -79,6 +80,34 @@ func (s *GroupHandlers) setFreezeBelow(
 				resp.Shorter = s.shorterFreezes(resp.GetFreeze())
 			}
 		})
+}
+
+// rememberTimeout bounds the wait for the report of a group that has just changed its freeze.
+const rememberTimeout = 2 * time.Second
+
+// awaitRemembered waits until this group has stored the freeze of a group below, or its end. So the freeze outlives that
+// group's machines as soon as the command has ended.
+func (s *GroupHandlers) awaitRemembered(ctx context.Context, group string, want *catalogv1.Freeze) {
+	ctx, cancel := context.WithTimeout(ctx, rememberTimeout)
+	defer cancel()
+	changed, stop := s.Node.Watch()
+	defer stop()
+	for snap := s.Node.Catalog(); snap.Level() >= catalog.FreezeMemoryLevel; snap = s.Node.Catalog() {
+		var stored *catalogv1.Freeze
+		for _, f := range snap.FreezesBelow() {
+			if f.GetGroup() == group {
+				stored = f
+			}
+		}
+		if stored.GetUntil().AsTime().Equal(want.GetUntil().AsTime()) {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // shorterFreezes returns how many refs a freeze keeps for a shorter time, because of their policies.

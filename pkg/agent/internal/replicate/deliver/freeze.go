@@ -22,6 +22,11 @@ import (
 func (dr *Deliverer) Freeze(
 	ctx context.Context, record *catalogv1.Record, observed string, f *catalogv1.Freeze, until time.Time,
 ) error {
+	if observed == "" {
+		if had, err := dr.refill(ctx, record); had || err != nil {
+			return err
+		}
+	}
 	lead, err := dr.planReturn(ctx, record)
 	switch {
 	case err != nil:
@@ -105,7 +110,8 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 	before, back := dr.Desired.PastFreezes(record, observed)
 	wanted := dr.Desired.Project(record)
 	known := before == "" || wanted.GetTarget().GetDigest() == before || slices.Contains(wanted.GetHistory(), before)
-	if !back || !known || !st.IsOwn(observed) {
+	pushedHere := st.Known && !st.IsOwn(observed) // an agent that has lost its data knows nothing of its own tags
+	if !back || !known || pushedHere {
 		return nil, nil
 	}
 	if err := dr.Node.CheckRecord(record); err != nil {

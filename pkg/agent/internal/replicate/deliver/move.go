@@ -130,8 +130,7 @@ func (d *delivery) putTag(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	before, back := dr.Desired.PastFreezes(d.wanted, d.observed)
-	if f, _ := dr.Desired.Frozen(d.wanted); f != nil && !(back && before == digest) && st.Base != digest {
+	if !dr.freezeAllows(d.wanted, st, d.observed) {
 		return fmt.Errorf("%w: a freeze began", causes.ErrChanged)
 	}
 	if err := dr.Refs.Intend(d.wanted, d.observed); err != nil {

@@ -146,7 +146,7 @@ func (d *delivery) restoreSignature(ctx context.Context, record *catalogv1.Recor
 		return err
 	}
 	digest := wanted.GetTarget().GetDigest()
-	if freeze, _ := dr.Desired.Frozen(record); freeze != nil && st.Base != digest {
+	if !dr.freezeAllows(wanted, st, "") {
 		return nil
 	}
 	had := st.Base != "" || st.BaseRevision > 0 // an expired one keeps only its revision; a failed put stores neither

@@ -237,6 +237,9 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	st, err := f.Refs.Stored(ref)
 	delivered := st.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && st.HasPlatforms(wanted, f.Desired.Platforms)
 	switch {
+	case st.Base == "" && f.Refs.HadImage(record, st):
+		f.Refs.Want(ref, wanted.GetRevision())
+		f.Queue.Renew(queue.KeyOf(ref))
 	case catalog.Optional(record):
 		f.Refs.Unkeep(ref)
 		if err != nil || f.Refs.Pending(ref) != nil || st.Shows() && (!delivered || !f.Desired.KeepsIn(snap, ref)) {

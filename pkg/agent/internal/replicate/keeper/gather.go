@@ -78,7 +78,11 @@ func (k *Keeper) gather(f *facts, observed string) {
 		NotificationDelay: history.NotificationDelay, DeletionTime: DeletionTime, RecordDelay: recordDelay,
 	}
 	f.Distrusted = k.History.Distrusted(f.ref, f.state, observed)
+	f.HadImage = observed == "" && k.Refs.HadImage(f.record, f.state)
 	f.Unkept = f.wanted != nil && !f.wanted.GetDeleted() && !k.Desired.KeepsIn(snap, f.ref)
+	if f.Unkept && !f.state.Known && observed == catalog.TagDigest(f.wanted) && k.Refs.HadImage(f.record, f.state) {
+		f.Unkept = false // a new agent adopts what the frozen group kept, so that it can remove that after the freeze
+	}
 	f.Stays = f.Unkept && observed != "" && !k.mayGo(snap, f.record)
 	if f.wanted != nil && observed == "" && f.Drift.Deleted == "accept" {
 		current := k.Desired.Current(snap, f.ref.Repository)

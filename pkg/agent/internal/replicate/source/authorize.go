@@ -1,6 +1,7 @@
 package source
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -61,7 +62,7 @@ func (srv *Server) Authorize(
 	if !srv.InScope(snap, c.GetGroup(), ref.Repository) {
 		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, ref, c.GetGroup())
 	}
-	root := srv.recent.rootOf(rec, p.GetRoot())
+	root := cmp.Or(srv.recent.rootOf(rec, p.GetRoot()), frozenRoot(snap, ref, p.GetRoot()))
 	if root == nil {
 		return fmt.Errorf("%w: %s was never under %s", transfer.ErrDenied, p.GetRoot(), ref)
 	}
@@ -152,13 +153,23 @@ func rootOf(rec *catalogv1.Record, digest string) *catalogv1.Descriptor {
 	return nil
 }
 
+// frozenRoot is rootOf for the replaced records that frozen groups still show.
+func frozenRoot(snap *catalog.Snapshot, ref catalog.Ref, digest string) *catalogv1.Descriptor {
+	for _, rec := range snap.FormerRecords(ref) {
+		if root := rootOf(rec, digest); root != nil {
+			return root
+		}
+	}
+	return nil
+}
+
 // authorizeAbove returns an error unless digests lie under a record of this group. A group above asks for
 // them when it has lost them, so its revision may be older or newer. It gets nothing that is outside of this
 // group's scope.
 func (srv *Server) authorizeAbove(ctx context.Context, p *transferv1.Purpose, digests ...string) error {
 	ref := refOf(p)
 	rec, ok := srv.Node.Catalog().Get(ref)
-	root := rootOf(rec, p.GetRoot())
+	root := cmp.Or(rootOf(rec, p.GetRoot()), frozenRoot(srv.Node.Catalog(), ref, p.GetRoot()))
 	if !ok || root == nil {
 		return fmt.Errorf("%w: %s under %s", transfer.ErrNotFound, p.GetRoot(), ref)
 	}

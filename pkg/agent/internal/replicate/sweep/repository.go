@@ -279,6 +279,9 @@ func (s *Sweeper) differs(rec *catalogv1.Record, shown string) bool {
 // sweepMissing puts a ref of the catalog into the queue whose tag the registry does not list, unless it
 // should be missing and this site knows that.
 func (s *Sweeper) sweepMissing(ref catalog.Ref, rec *catalogv1.Record, due bool) error {
+	if key := queue.KeyOf(ref); s.Refs.Pending(ref).GetDigest() != "" && s.Queue.WaitsFor(key, queue.Thaw) {
+		s.Queue.Add(key) // a frozen tag was lost, which must not wait for the end of the freeze
+	}
 	if s.judged(ref, "") || s.Desired.Rests(ref) {
 		return nil
 	}

@@ -79,6 +79,10 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 			}
 		}
 	}
+	for _, root := range frozenRoots(snap, repo) {
+		keep[root.GetDigest()] = true
+		_ = c.Desired.Platforms.Walk(context.Background(), get, root, add)
+	}
 	if held { // a hold that was begun, as during a freeze, has no tag either
 		stored, err := c.Holds(true)
 		if err != nil {
@@ -96,6 +100,21 @@ func (c *Collection) Keep(repo string) (map[string]bool, error) {
 	}
 	c.Underway(repo, keep)
 	return keep, nil
+}
+
+// frozenRoots returns the images and referrers that headquarters keeps for new machines in frozen groups.
+func frozenRoots(snap *catalog.Snapshot, repo string) (roots []*registry.Descriptor) {
+	if !snap.Founded() || !snap.HasFrozenTags() {
+		return nil
+	}
+	for ref := range snap.Refs(repo) {
+		for _, t := range snap.FrozenContent(ref) {
+			if !snap.Purged(repo, t.Descriptor.GetDigest()) {
+				roots = append(append(roots, t.Descriptor), t.Referrers...)
+			}
+		}
+	}
+	return roots
 }
 
 // CollectionReporter returns a function that reports each garbage collection of the embedded registry as

@@ -47,3 +47,38 @@ func pastFreezes(freezes []*catalogv1.Freeze, ref catalog.Ref, group, observed s
 		before, back = next, true
 	}
 }
+
+// ShownAtFreeze returns the image that a tag had in this group when a freeze started, or "" if it had none.
+func (v *View) ShownAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, record *catalogv1.Record) (digest string, known bool) {
+	ref := catalog.RefOf(record)
+	if reported := snap.ReportedFrozen(f, ref, v.config.Group); reported != "" {
+		return reported, true
+	}
+	then, known := snap.AtFreeze(f, record)
+	if !known {
+		return "", !v.KeepsIn(snap, ref)
+	}
+	if then == nil || !v.keptAtFreeze(snap, f, ref) {
+		return "", true
+	}
+	return catalog.ShownBy(then, v.config.Group), true
+}
+
+// keptAtFreeze is KeepsIn for the start of a freeze. A group that keeps only some tags can tell only from a complete catalog.
+func (v *View) keptAtFreeze(snap *catalog.Snapshot, f *catalogv1.Freeze, ref catalog.Ref) bool {
+	if snap.Keep() == 0 && snap.KeepRule() == nil {
+		return true
+	}
+	if !IsComplete(snap) {
+		return false
+	}
+	tags := v.keptFrozen.get(snap, f.GetGroup()+" "+ref.Repository, func(*catalog.Snapshot, string) map[string]bool {
+		past := snap.RepositoryAtFreeze(f, ref.Repository)
+		kept, tags := v.keptSet(past), map[string]bool{}
+		for other := range past.Refs(ref.Repository) {
+			tags[other.Tag] = kept.Has(other)
+		}
+		return tags
+	})
+	return tags[ref.Tag]
+}

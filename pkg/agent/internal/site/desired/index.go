@@ -46,6 +46,9 @@ func byDigest(snap *catalog.Snapshot, repo string) map[string][]*catalogv1.Recor
 		for c := range snap.Conflicts(catalog.RefOf(rec)) {
 			digests = append(digests, c.GetTarget().GetDigest())
 		}
+		for _, t := range snap.FrozenContent(catalog.RefOf(rec)) {
+			digests = append(digests, t.Descriptor.GetDigest())
+		}
 		slices.Sort(digests)
 		for _, d := range slices.Compact(digests) {
 			index[d] = append(index[d], rec)

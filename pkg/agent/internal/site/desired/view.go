@@ -40,6 +40,7 @@ type View struct {
 	tags       byRepository[*keep.Repository]
 	naming     byRepository[map[string][]*catalogv1.Record]
 	containing byRepository[map[string][]string]
+	keptFrozen byRepository[map[string]bool] // by frozen group and repository
 	judgment   judgment
 
 	mu     sync.Mutex

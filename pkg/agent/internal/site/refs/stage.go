@@ -17,7 +17,7 @@ type Stage int
 const (
 	// Unwanted: no record needs the image here.
 	Unwanted Stage = iota
-	// Undoable: it is held, so that its deletion can be undone.
+	// Undoable: it is held, so that its deletion can be undone, or a new machine in a frozen group can get it.
 	Undoable
 	// Purged: it must be removed for good.
 	Purged
@@ -133,6 +133,8 @@ func (t *Table) stageIn(snap *catalog.Snapshot, record *catalogv1.Record, digest
 		return Wanted, nil
 	case catalog.Purges(record, digest):
 		return Purged, nil
+	case slices.ContainsFunc(snap.FrozenContent(ref), func(c catalog.Target) bool { return c.Descriptor.GetDigest() == digest }):
+		return Undoable, nil
 	case catalog.Optional(record): // no site has the image, so there is nothing to undo
 	case catalog.Tombstone(record) && record.GetTarget().GetDigest() == digest && t.deps.Env.Believed().Before(view.UndoUntil(record)):
 		return Undoable, nil

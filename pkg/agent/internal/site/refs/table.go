@@ -81,6 +81,7 @@ type Table struct {
 	moved     []*position           // see demoteEarlierBuilds
 	receiving bool                  // see ExpectOlder
 	opened    time.Time
+	created   time.Time // see loadCreated
 
 	repairs  uint64           // the number of the last repair
 	revision uint64           // see Reached
@@ -134,7 +135,7 @@ func Open(deps Deps) (*Table, error) {
 	t.pushed = bounded(func(e *entry) { e.pushed = nil })
 	t.effort = bounded(func(e *entry) { e.effort = nil })
 	t.lost = bounded(func(e *entry) { e.lost = "" })
-	return t, errors.Join(t.loadRepairs(), t.loadUnserved())
+	return t, errors.Join(t.loadRepairs(), t.loadUnserved(), t.loadCreated())
 }
 
 // get returns a copy of a ref's entry.

@@ -65,6 +65,9 @@ func (e *PolicyError) GRPCStatus() *status.Status {
 	return status.New(codes.FailedPrecondition, e.Error())
 }
 
+// ErrFrozenLost means that a registry lacks a frozen tag, and can't get the image that the tag had.
+var ErrFrozenLost = errors.New("the image from before the freeze is lost")
+
 // PlatformsRefusedError means that the registry rejects an index without the platforms that this site does not
 // subscribe to.
 type PlatformsRefusedError struct{ Err error }

@@ -65,6 +65,7 @@ func problems(t *testing.T) map[string]error {
 	_, schema1 := registry.ParseManifest(registry.Manifest{Content: []byte(`{"schemaVersion":1}`)})
 	broken := status(500, `{"errors":[{"code":"UNKNOWN","message":"unknown error"}]}`)
 	return map[string]error{
+		"frozen-image-lost":      causes.ErrFrozenLost,
 		"platforms-refused":      &causes.PlatformsRefusedError{Err: status(400, `{"errors":[{"code":"MANIFEST_BLOB_UNKNOWN","message":"blob unknown to registry"}]}`)},
 		"name-taken":             &naming.TakenError{Repository: "team/app", Name: "mirror/app", Owner: "mirror/app"},
 		"name-without-project":   agenttest.NameWithoutProject(t),

@@ -1,0 +1,80 @@
+package deliver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// refill gives a frozen tag that the registry lacks the image that it had. It reports whether there was one.
+func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool, error) {
+	ref := catalog.RefOf(record)
+	st, err := dr.Refs.Stored(ref)
+	if err != nil {
+		return false, err
+	}
+	had, err := dr.Refs.Had(record, st)
+	if err != nil {
+		dr.Refs.Begin(ref, record.GetRevision(), "") // so that the failure is reported
+		return true, err
+	}
+	if had.Wanted == nil {
+		return false, nil
+	}
+	if err := cmp.Or(dr.Node.CheckRecord(had.From), dr.CheckTurn(ctx, had.Wanted)); err != nil {
+		return true, err
+	}
+	if had.Wanted.GetRevision() == record.GetRevision() && dr.Desired.Keeps(ref) {
+		return true, dr.Deliver(ctx, had.Wanted, "")
+	}
+	return true, dr.deliverFormer(ctx, record, had.Wanted)
+}
+
+// deliverFormer is Deliver for an image that only a freeze keeps in the group. Newer records do not interrupt it.
+func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv1.Record) error {
+	m := dr.newMove(wanted, "", dr.Env.Now())
+	dr.Refs.Begin(m.ref, record.GetRevision(), "")
+	err := dr.apply(ctx, m, func(context.Context) error {
+		if f, _ := dr.Desired.Frozen(record); f == nil {
+			return fmt.Errorf("%w: the freeze has ended", causes.ErrChanged)
+		}
+		return nil
+	})
+	// A source that lacks the content answers that it is unavailable if it can't ask all other sites.
+	attached := dr.Node.Roster().Parent != ""
+	if errors.Is(err, transfer.ErrNotFound) || attached && errors.Is(err, transfer.ErrUnavailable) {
+		return fmt.Errorf("%w: %w", causes.ErrFrozenLost, err)
+	}
+	if err != nil {
+		return err
+	}
+	if target := wanted.GetTarget(); target.GetMediaType() == "" {
+		target.MediaType = m.d.manifests[target.GetDigest()].MediaType
+	}
+	defer dr.Queue.Add(queue.KeyOf(m.ref)) // its record still waits for the end of the freeze
+	return dr.finish(m, "")
+}
+
+// freezeAllows reports whether no freeze keeps a tag from going from the observed digest to another.
+func (dr *Deliverer) freezeAllows(wanted *catalogv1.Record, st refs.Stored, observed string) bool {
+	digest := wanted.GetTarget().GetDigest()
+	if f, _ := dr.Desired.Frozen(wanted); f == nil || st.Base == digest {
+		return true
+	}
+	if observed != "" {
+		before, back := dr.Desired.PastFreezes(wanted, observed)
+		return back && before == digest
+	}
+	record, _ := dr.Desired.Record(catalog.RefOf(wanted))
+	had, _ := dr.Refs.Had(record, st)
+	return catalog.TagDigest(had.Wanted) == digest
+}

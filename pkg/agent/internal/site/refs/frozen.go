@@ -1,0 +1,105 @@
+package refs
+
+import (
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// createdKey is the store's key for Table.created.
+const createdKey = "refs-created"
+
+// loadCreated reads since when this site stores what it does with tags. A store that has tags and no such time counts
+// as older than every freeze.
+func (t *Table) loadCreated() error {
+	values, err := t.deps.Store.Values(createdKey)
+	if err != nil {
+		return err
+	}
+	if value, ok := values[""]; ok {
+		t.created, _ = time.Parse(time.RFC3339Nano, string(value))
+		return nil
+	}
+	empty := true
+	err = t.Each(func(catalog.Ref, Stored) bool {
+		empty = false
+		return false
+	})
+	if err != nil || !empty {
+		return err
+	}
+	t.created = t.deps.Env.Now()
+	return t.deps.Store.PutValue(createdKey, []byte(t.created.Format(time.RFC3339Nano)))
+}
+
+// Had is what a frozen tag showed.
+type Had struct {
+	// Wanted makes the tag show that again. It is nil if there is nothing to put back.
+	Wanted *catalogv1.Record
+	// From is the record of headquarters that names the image: the current one, or a former one.
+	From *catalogv1.Record
+}
+
+// Had returns what a tag must get if the registry lacks it during a freeze. That is what this site has delivered last,
+// or what the group had if the site is newer than the freeze. The only error is causes.ErrFrozenLost.
+func (t *Table) Had(record *catalogv1.Record, st Stored) (Had, error) {
+	view, now, ref := t.deps.Desired, t.deps.Env.Now(), catalog.RefOf(record)
+	snap := view.Catalog()
+	freeze := catalog.FirstFreeze(snap.Freezes(now), record, now)
+	if record == nil || freeze == nil || st.IsOld() || view.Shadows(ref.Repository) {
+		return Had{}, nil
+	}
+	digest, known := st.Base, true
+	if digest == "" && t.created.After(freeze.GetSince().AsTime()) {
+		digest, known = view.ShownAtFreeze(snap, freeze, record)
+	}
+	if !known {
+		return Had{}, causes.ErrFrozenLost
+	}
+	if before, back := view.PastFreezes(record, digest); back {
+		digest = before
+	}
+	if digest == "" || snap.Purged(ref.Repository, digest) {
+		return Had{}, nil
+	}
+	if then, _ := snap.AtFreeze(freeze, record); catalog.Optional(view.Project(then)) {
+		return Had{}, nil // no site gets an image that had expired
+	}
+	return t.describeHad(snap, record, digest)
+}
+
+// describeHad returns the record with which a tag gets an image again. Only an image that headquarters has published under
+// the tag qualifies, with the referrers that it had.
+func (t *Table) describeHad(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (Had, error) {
+	view := t.deps.Desired
+	if wanted := view.Project(record); catalog.TagDigest(wanted) == digest && !catalog.Optional(wanted) {
+		return Had{Wanted: wanted, From: record}, nil
+	}
+	// It has an earlier revision, so that the current record still counts as new.
+	wanted := &catalogv1.Record{
+		Repository: record.GetRepository(), Tag: record.GetTag(), Revision: record.GetRevision() - 1,
+		Target: &catalogv1.Descriptor{Digest: digest}, PublishedAt: record.GetPublishedAt(), MaxFreeze: record.GetMaxFreeze(),
+	}
+	for _, from := range append([]*catalogv1.Record{record}, snap.FormerRecords(catalog.RefOf(record))...) {
+		for _, content := range catalog.Content(from) {
+			if content.Descriptor.GetDigest() == digest && view.Released(from, digest) {
+				wanted.Referrers = content.Referrers
+				return Had{Wanted: wanted, From: from}, nil
+			}
+		}
+	}
+	if now := view.Project(record); now.GetTarget().GetDigest() == digest || slices.Contains(now.GetHistory(), digest) {
+		return Had{Wanted: wanted, From: record}, nil
+	}
+	return Had{}, causes.ErrFrozenLost
+}
+
+// HadImage reports whether a frozen tag must not stay missing: see Had.
+func (t *Table) HadImage(record *catalogv1.Record, st Stored) bool {
+	had, err := t.Had(record, st)
+	return had.Wanted != nil || err != nil
+}

@@ -1,0 +1,246 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+)
+
+const frozenCity = "hq/gd/sz"
+
+// freezes freezes a group for some time, or thaws it if that is 0.
+func (s *site) freezes(group string, d time.Duration) {
+	s.t.Helper()
+	eventually(s.t, "the freeze changes", func() error {
+		_, err := s.admin.SetFreeze(s.t.Context(), &adminv1.SetFreezeRequest{
+			Group: group, Thaw: d == 0, Reason: "the fair", Until: timestamppb.New(time.Now().Add(d))})
+		return err
+	})
+}
+
+// dies ends the agent and removes its data, which includes an embedded registry.
+func (s *site) dies() {
+	s.kill()
+	must(s.t, os.RemoveAll(s.dataPath("")))
+}
+
+func startWithCity(t *testing.T, members ...spec) (hq, gd, city *site) {
+	specs := []spec{{name: "hq-a", group: "hq"}, {name: "gd-a", group: "hq/gd"}}
+	for i, m := range members {
+		m.name, m.group, m.extra = fmt.Sprint("sz-", i), frozenCity, "subscribe: {keep: 2}\n"
+		specs = append(specs, m)
+	}
+	all := start(t, specs...)
+	return all["hq-a"], all["gd-a"], all["sz-0"]
+}
+
+// TestFreeze_OutlivesMachines: whatever a frozen city loses, it ends up with the tags that it had, and follows the
+// catalog again after the freeze.
+func TestFreeze_OutlivesMachines(t *testing.T) {
+	for _, c := range []frozenLoss{
+		{name: "city", frozen: frozenCity, city: true},
+		{name: "city that froze itself", frozen: frozenCity, itself: true, city: true},
+		{name: "city of a frozen province", frozen: "hq/gd", city: true},
+		{name: "city of a frozen tree", frozen: "hq", city: true},
+		{name: "frozen province", frozen: "hq/gd", province: true},
+		{name: "city and province", frozen: frozenCity, city: true, province: true},
+		{name: "one of three", frozen: frozenCity, city: true, members: make([]spec, 3)},
+		{name: "agent", frozen: frozenCity, city: true, members: []spec{{fake: true}}},
+		{name: "registry", frozen: frozenCity, registry: true, members: []spec{{fake: true}}},
+	} {
+		t.Run(c.name, func(t *testing.T) { inWorld(t, c.run) })
+	}
+}
+
+type frozenLoss struct {
+	name, frozen             string
+	itself                   bool
+	city, province, registry bool // what is lost
+	members                  []spec
+}
+
+func (c frozenLoss) run(t *testing.T) {
+	if c.members == nil {
+		c.members = []spec{{}}
+	}
+	hq, gd, city := startWithCity(t, c.members...)
+	hq.stage()
+	img := image(100, 1)
+	had := map[string]string{"app/web:main": hq.push("app/web:main", img), "app/old:1": hq.build("app/old", "1"),
+		"app/same:1": hq.build("app/same", "1"), "app/tool:3": hq.build("app/tool", "1", "2", "3"), liveRef: hq.build("prod/web", "1")}
+	signature := hq.sign("app/web", img.Manifest, "ok")
+	hq.promote("prod/web:1", "live", oneWave).ends(catalog.RolloutSucceeded)
+	city.settlesOn("app/tool", "2 3")
+	if c.itself {
+		city.freezes(c.frozen, time.Hour)
+	} else {
+		hq.freezes(c.frozen, time.Hour)
+	}
+	time.Sleep(time.Second)
+	if c.city {
+		city.dies()
+	}
+
+	now := map[string]string{"app/new:1": hq.build("app/new", "1", "1"), "app/tool:6": hq.build("app/tool", "4", "5", "6")}
+	for range 12 { // more than a record's history
+		now["app/web:main"] = hq.build("app/web", "main")
+	}
+	hq.unpublish("app/old:1")
+	for i := 2; i < 7 && c.frozen != "hq"; i++ { // so many that the first ones settle
+		now[liveRef] = hq.build("prod/web", fmt.Sprint(i))
+		hq.promote(fmt.Sprint("prod/web:", i), "live", oneWave).ends(catalog.RolloutSucceeded)
+	}
+	if c.province {
+		gd.dies()
+		hq.stop() // so the city reaches the new province before that has its freezes
+		gd.start()
+	}
+	if c.city {
+		city.start()
+	}
+	if c.province {
+		time.Sleep(time.Minute)
+		hq.start()
+	}
+	if c.registry {
+		city.faulty.Wipe()
+		time.Sleep(5 * time.Minute)
+	}
+
+	city.settlesOn("app/tool", "2 3")
+	for ref, digest := range had {
+		city.shows(ref, digest)
+		if c.frozen == "hq/gd" {
+			gd.shows(ref, digest)
+		}
+	}
+	city.hasReferrers("app/web", img.Manifest, signature)
+	must(t, city.gone("app/new:1"))
+	hq.treeSays(city.name, "synced")
+	hq.where("app/web:main", city.name, inState("held", "the fair"))
+
+	hq.freezes(c.frozen, 0)
+	for ref, digest := range now {
+		city.shows(ref, digest)
+	}
+	city.loses("app/old:1")
+	city.settlesOn("app/tool", "5 6")
+	hq.treeSays(city.name, "synced")
+	forgetFreezes(hq, gd, city)
+}
+
+func forgetFreezes(sites ...*site) {
+	for _, s := range sites {
+		eventually(s.t, s.name+" forgets the freeze", func() error {
+			if snap := s.agent.Node.Catalog(); snap.HasFrozenTags() || len(snap.FreezesBelow()) > 0 {
+				return errors.New("not yet")
+			}
+			return nil
+		})
+	}
+}
+
+// TestFreeze_ReleaseWasOnItsWay: a release that the freeze has stopped on its way does not reach a new machine either.
+func TestFreeze_ReleaseWasOnItsWay(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, gd, city := startWithCity(t, spec{})
+		had := hq.build("app/web", "main")
+		city.shows("app/web:main", had)
+		hq.stopLink(frozenCity)
+		stopped := hq.push("app/web:main", image(200<<10, 1))
+		time.Sleep(time.Minute)
+		hq.freezes(frozenCity, 10*time.Minute)
+		time.Sleep(time.Minute)
+		city.dies()
+		_, err := hq.admin.SetBudgets(t.Context(), &adminv1.SetBudgetsRequest{})
+		must(t, err)
+		city.start()
+		city.settlesOn("app/web", "main")
+		city.shows("app/web:main", had)
+
+		time.Sleep(8 * time.Minute)
+		city.shows("app/web:main", stopped)
+		forgetFreezes(hq, gd, city)
+	})
+}
+
+// TestFreeze_ImageIsLost: a new machine serves nothing instead of the newer image, and says why.
+func TestFreeze_ImageIsLost(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		all := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true}, spec{name: "gd-a", group: "hq/gd"})
+		hq, gd, img := all["hq-a"], all["gd-a"], image(100, 1)
+		hq.faulty.SetProject("app", harbortest.Project{})
+		gd.shows("app/web:main", hq.push("app/web:main", img))
+		hq.freezes("hq/gd", time.Hour)
+		gd.dies()
+		newer := hq.build("app/web", "main")
+		time.Sleep(time.Minute)
+		hq.stop()
+		hq.faulty.RemoveManifest("app/web", img.Manifest.Digest)
+		for _, b := range img.Blobs {
+			hq.faulty.RemoveBlob("app/web", registry.DigestOf(b))
+		}
+		must(t, os.RemoveAll(hq.dataPath("store/spool")))
+		hq.start()
+		gd.start()
+		gd.settlesOn("app/web", "")
+		hq.treeSays("gd-a", "degraded", "app/web:main had before the freeze")
+		hq.freezes("hq/gd", 0)
+		gd.shows("app/web:main", newer)
+		hq.treeSays("gd-a", "synced")
+	})
+}
+
+// TestFreeze_ChangesAreRemembered: neither an image that was rolled back nor a freeze that has ended comes back.
+func TestFreeze_ChangesAreRemembered(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq, _, city := startWithCity(t, spec{})
+		good, bad := hq.build("app/web", "main"), hq.build("app/web", "main")
+		city.shows("app/web:main", bad)
+		hq.freezes(frozenCity, time.Hour)
+		newest := hq.build("app/web", "main")
+		_, err := hq.admin.SetFreeze(t.Context(), &adminv1.SetFreezeRequest{Group: frozenCity, Exception: &catalogv1.FreezeException{
+			Rollout: "r1", Returns: []*catalogv1.FrozenReturn{{Repository: "app/web", Tag: "main", Digest: bad, Before: good}}}})
+		must(t, err)
+		time.Sleep(time.Second)
+		city.dies()
+		city.start()
+		city.shows("app/web:main", good)
+
+		hq.freezes(frozenCity, 0)
+		city.dies()
+		city.start()
+		city.shows("app/web:main", newest)
+	})
+}
+
+// TestFreeze_ImageIsNotCollected: headquarters keeps a replaced image for as long as a frozen group may need it.
+func TestFreeze_ImageIsNotCollected(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		all := start(t, spec{name: "hq-a", group: "hq", keys: collects, extra: "holds: {duration: 1m}\n"},
+			spec{name: "gd-a", group: "hq/gd"})
+		hq, img := all["hq-a"], image(100, 1)
+		hq.quiet("app/web:main", hq.push("app/web:main", img))
+		hq.freezes("hq/gd", time.Hour)
+		hq.build("app/web", "main")
+		hq.where("app/web:main", "gd-a", inState("held"))
+		hq.collected()
+		time.Sleep(2 * time.Minute) // every replaced image stays for holds.duration
+		if !hq.stores(img) {
+			t.Error("the image was collected during the freeze")
+		}
+		hq.freezes("hq/gd", 0)
+		until(t, "the image is collected", func() bool { return !hq.stores(img) })
+	})
+}

@@ -1,0 +1,235 @@
+package tree
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree/internal/message"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// A root stores what the frozen groups report, and gives it back to a child that has lost its data.
+// pkg/catalog/DESIGN.md has the model.
+
+const (
+	// maxNotedFreezes and maxNotedTags bound one change. The rest follows in the next round.
+	maxNotedFreezes = 8
+	maxNotedTags    = 500
+	// frozenTagsEvery is the least time between two comparisons of the tags that frozen groups report. The pause grows
+	// by frozenTagCost for each tag, so that a large tree does not keep its root busy.
+	frozenTagsEvery = time.Second
+	frozenTagCost   = time.Millisecond
+	// reportDelay is how long a site may take to report that a tag has moved.
+	reportDelay = 2 * time.Second
+)
+
+// freezeNotes is what a root remembers between two rounds of upkeep.
+type freezeNotes struct {
+	tidied   bool
+	active   []*catalogv1.Freeze // when the frozen tags were tidied last
+	nextTags time.Time
+}
+
+// rememberFreezes updates the catalog to what the frozen groups report.
+func (l *leadership) rememberFreezes(last *freezeNotes) error {
+	snap := l.n.Catalog()
+	if snap.Level() < catalog.FreezeMemoryLevel {
+		return nil
+	}
+	active := snap.AllFreezes(l.n.cfg.Env.Believed())
+	note := l.changedFreezes(snap)
+	if len(active) > 0 && !time.Now().Before(last.nextTags) {
+		var compared int
+		note.Tags, compared = l.unexpectedTags(snap, active)
+		last.nextTags = time.Now().Add(frozenTagsEvery + time.Duration(compared)*frozenTagCost)
+	}
+	mustTidy := snap.HasFrozenTags() && !(last.tidied && slices.Equal(active, last.active))
+	if proto.Size(note) == 0 && !mustTidy {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(l.ctx, l.n.cfg.Timeouts.Call)
+	defer cancel()
+	if err := l.proposeAll(ctx, []*catalogv1.Change{noteFreezesChange(note)}); err != nil {
+		return err
+	}
+	last.tidied, last.active = true, active
+	return nil
+}
+
+func noteFreezesChange(note *catalogv1.NoteFreezes) *catalogv1.Change {
+	return &catalogv1.Change{Kind: &catalogv1.Change_NoteFreezes{NoteFreezes: note}}
+}
+
+// changedFreezes returns the freezes below that have started, changed or ended.
+func (l *leadership) changedFreezes(snap *catalog.Snapshot) *catalogv1.NoteFreezes {
+	note, now := &catalogv1.NoteFreezes{}, l.n.cfg.Env.Believed()
+	stored := map[string]*catalogv1.Freeze{}
+	for _, f := range snap.FreezesBelow() {
+		if f.GetUntil().AsTime().After(now) {
+			stored[f.GetGroup()] = f
+		} else {
+			note.Thawed = append(note.Thawed, f.GetGroup())
+		}
+	}
+	for g := range snap.Groups() {
+		h, live := l.table.Group(g.Path)
+		// A group without a catalog may not have got its freeze back yet.
+		if !live || h.GetLost() || h.GetPosition().GetEpoch() == "" {
+			continue
+		}
+		f := h.GetFreeze()
+		frozen := f.GetGroup() == g.Path && f.GetUntil().AsTime().After(now)
+		switch {
+		case !frozen && stored[g.Path] != nil:
+			note.Thawed = append(note.Thawed, g.Path)
+		case !frozen, proto.Equal(f, stored[g.Path]):
+		case len(note.Below) < maxNotedFreezes && catalog.ValidFreeze(f):
+			note.Below = append(note.Below, f)
+		}
+	}
+	return note
+}
+
+// unexpectedTags returns the tags for which a frozen group reports another image than the catalog expects, for example
+// because a release was still on its way when the freeze started. It also returns how many refs it has compared.
+func (l *leadership) unexpectedTags(
+	snap *catalog.Snapshot, active []*catalogv1.Freeze,
+) (tags []*catalogv1.FrozenTag, compared int) {
+	own, now := &catalogv1.Group{Path: l.n.cfg.Group, Sites: l.n.groupSites(snap)}, l.n.cfg.Env.Now()
+	for _, g := range append(slices.Collect(snap.Groups()), own) {
+		freezes := slices.DeleteFunc(slices.Clone(active), func(f *catalogv1.Freeze) bool {
+			return !grouppath.Within(g.Path, f.GetGroup())
+		})
+		if len(freezes) == 0 {
+			continue
+		}
+		for _, site := range g.Sites {
+			for _, p := range l.table.PendingRefs(site.GetSite()) {
+				compared++
+				if t := unexpectedTag(snap, freezes, g.Path, p, now); t != nil && len(tags) < maxNotedTags {
+					tags = append(tags, t)
+				}
+			}
+		}
+	}
+	return tags, compared
+}
+
+// unexpectedTag returns the report to store for a pending ref of a frozen group, or nil.
+func unexpectedTag(
+	snap *catalog.Snapshot, freezes []*catalogv1.Freeze, group string, p *treev1.PendingRef, now time.Time,
+) *catalogv1.FrozenTag {
+	if p.GetDigest() == "" || states.Of(p).Is(states.Drifted, states.Accepted) || Unpublished(p) {
+		return nil
+	}
+	ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
+	rec, ok := snap.Get(ref)
+	f := catalog.FirstFreeze(freezes, rec, now)
+	if !ok || f == nil || snap.ReportedFrozen(f, ref, group) != "" {
+		return nil
+	}
+	// The report may be older than the freeze, and the tag may have moved just in time.
+	if now.Sub(f.GetSince().AsTime()) < reportDelay {
+		return nil
+	}
+	then, _ := snap.AtFreeze(f, rec)
+	expected := then != nil && catalog.ShownBy(then, group) == p.GetDigest()
+	wanted := catalog.Project(rec, group)
+	published := wanted.GetTarget().GetDigest() == p.GetDigest() || slices.Contains(wanted.GetHistory(), p.GetDigest())
+	if expected || !published {
+		return nil
+	}
+	return &catalogv1.FrozenTag{Repository: ref.Repository, Tag: ref.Tag,
+		Reports: []*catalogv1.FrozenReport{{Group: group, Digest: p.GetDigest(), Since: f.GetSince()}}}
+}
+
+// lostFreezes returns the freezes of the child and of the groups below it, if the child has no catalog.
+func (s *childSender) lostFreezes(snap *catalog.Snapshot) (lost []*catalogv1.Freeze) {
+	if s.feed.At.GetEpoch() != "" {
+		return nil
+	}
+	for _, f := range snap.FreezesBelow() {
+		if grouppath.Within(f.GetGroup(), s.group) {
+			lost = append(lost, f)
+		}
+	}
+	return lost
+}
+
+// concernsFreeze reports whether the child, or a group below it, is frozen.
+func (s *childSender) concernsFreeze() bool {
+	snap := s.l.n.Catalog()
+	return slices.ContainsFunc(snap.AllFreezes(s.l.n.cfg.Env.Now()), func(f *catalogv1.Freeze) bool {
+		return grouppath.Within(f.GetGroup(), s.group) || grouppath.Within(s.group, f.GetGroup())
+	})
+}
+
+// frozenTags returns what the child lacks of the frozen tags of a message's records.
+func (s *childSender) frozenTags(r *treev1.Records) (tags []*catalogv1.FrozenTag) {
+	snap, seen := s.l.n.Catalog(), s.feed.At.GetRevision()
+	if r.GetResync() != "" {
+		seen = 0
+	}
+	for _, rec := range r.GetRecords() {
+		t := snap.FrozenTagFor(catalog.RefOf(rec), s.group, seen)
+		if t == nil {
+			continue
+		}
+		for _, former := range t.Former {
+			if former.Record != nil {
+				former.Record = s.l.n.trust.signRecords([]*catalogv1.Record{former.Record}, s.group, snap)[0]
+			}
+		}
+		tags = append(tags, t)
+	}
+	return tags
+}
+
+// budget is messageBudget that also ends the message when the frozen tags of its records have the same size.
+func (s *childSender) budget(share int) func(*catalogv1.Record) bool {
+	snap, fits, frozen := s.l.n.Catalog(), s.l.n.messageBudget(share), 0
+	return func(rec *catalogv1.Record) bool {
+		if frozen > maxSendRecordBytes/share || !fits(rec) {
+			return false
+		}
+		frozen += proto.Size(snap.FrozenTagFor(catalog.RefOf(rec), s.group, 0))
+		return true
+	}
+}
+
+// restoreFreezes stores the freezes that the parent has remembered, if this group has no catalog. It must end before
+// the first record is imported.
+func (a *attachClient) restoreFreezes(ctx context.Context, lost []*catalogv1.Freeze) error {
+	n := a.l.n
+	if len(lost) == 0 || n.Catalog().Position().GetEpoch() != "" {
+		return nil
+	}
+	a.awaitLevel()
+	for _, f := range lost {
+		var change *catalogv1.Change
+		switch {
+		case !grouppath.Within(f.GetGroup(), n.cfg.Group):
+			return message.Errorf("the parent returns a freeze of %.80q, which is not within this group", f.GetGroup())
+		case !f.GetUntil().AsTime().After(n.cfg.Env.Now()):
+			continue
+		case f.GetGroup() == n.cfg.Group:
+			change = &catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: f, Restored: true}}}
+		case n.Catalog().Level() >= catalog.FreezeMemoryLevel:
+			change = noteFreezesChange(&catalogv1.NoteFreezes{Below: []*catalogv1.Freeze{f}})
+		default:
+			continue
+		}
+		if err := a.l.proposeAll(ctx, []*catalogv1.Change{change}); err != nil {
+			return fmt.Errorf("restoring the freeze of %s: %w", f.GetGroup(), err)
+		}
+	}
+	return nil
+}
