@@ -153,18 +153,28 @@ func (s *RolloutHandlers) startRollout(
 		resp.Warnings = append(resp.Warnings, rollout.TryChecks(ctx, s.Env, s.Config.Rollouts, p)...)
 		return resp, nil
 	}
+	return s.commitStart(ctx, req, start, resp, actor)
+}
+
+// commitStart starts the rollout that was planned for a request, and completes the response.
+func (s *RolloutHandlers) commitStart(
+	ctx context.Context, req *adminv1.StartRolloutRequest, start *catalogv1.StartRollout,
+	resp *adminv1.StartRolloutResponse, actor string,
+) (*adminv1.StartRolloutResponse, error) {
 	ctx, span := s.Tracer.Start(s.Tracer.Join(ctx, peers.CallerTrace(ctx)), rollout.SpanPromote)
 	start.Rollout.Traceparent = span.Traceparent()
 	if err := s.Node.Change(ctx, actor,
 		&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: start}}); err != nil {
-		if r := plans.Running(req, p, slices.Concat(items, unchanged)); r != nil { // an equal job was faster
+		own := start.GetRollout()
+		r := s.Planner.Running(req, own.GetPlan(), slices.Concat(own.GetItems(), own.GetUnchanged()))
+		if r != nil && r.GetId() != own.GetId() { // an equal job was faster
 			return &adminv1.StartRolloutResponse{Rollout: r, Existing: true}, nil
 		}
 		return nil, changeStatus(err)
 	}
 	resp.Rollout = cmp.Or(s.Node.Catalog().Rollout(start.Rollout.Id), start.Rollout) // this member may be cut off now
 	rollout.TracePromotion(span, resp.Rollout)
-	resp.Warnings = append(resp.Warnings, plans.EndReplaced(ctx, resp.Rollout, req.GetOthers(), actor)...)
+	resp.Warnings = append(resp.Warnings, s.Planner.EndReplaced(ctx, resp.Rollout, req.GetOthers(), actor)...)
 	return resp, nil
 }
 
