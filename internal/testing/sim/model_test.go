@@ -122,9 +122,10 @@ func (t *site) mayRemove(f *ref) bool {
 }
 
 // strays reports whether subscribe.keep may leave a tag as it is, because the agent can't know that it has put it.
-// s.mu is held.
+// All members that share the registry show that tag. s.mu is held.
 func (t *site) strays(f *ref) bool {
-	return t.mayLeaveOut(f) && f.last(t.group) != "" && f.stray[t] != "" && f.stray[t] == t.shows(f)
+	forgot := func(user *site) bool { return f.stray[user] != "" && f.stray[user] == t.shows(f) }
+	return t.mayLeaveOut(f) && f.last(t.group) != "" && slices.ContainsFunc(t.registryUsers(), forgot)
 }
 
 // image is an image or an index in one repository, with its signatures.
