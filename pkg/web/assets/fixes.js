@@ -18,6 +18,7 @@ export const fixes = [
   ["give %s another project in %s, with registry.names in the configuration of %s, and restart its agent", "在 {2} 的配置中用 registry.names 为 {0} 指定 {1} 中的另一个项目，并重启其 Agent"],
   ["put %s into a project: set registry.names: [{match: \"*\", as: \"library/*\"}] in the configuration of %s, and restart its agent", "把 {0} 放入一个项目：在 {1} 的配置中设置 registry.names: [{match: \"*\", as: \"library/*\"}]，并重启其 Agent"],
   ["remove subscribe.platforms from the configuration of %s, and restart its agent", "删除 {0} 配置中的 subscribe.platforms，并重启其 Agent"],
+  ["if that image is gone for good, end the freeze, so that %s gets the current one", "如果该镜像已彻底丢失，请解冻，让 {0} 获取当前的镜像"],
   ["raise the quota of project %s in %s", "在 {1} 中提高项目 {0} 的配额"],
   ["scan, sign or fix the image, as project %s in %s requires", "按 {1} 中项目 {0} 的要求扫描、签名或修复镜像"],
   ["change the rule for immutable tags of %s in %s", "在 {1} 中修改 {0} 的不可变标签规则"],

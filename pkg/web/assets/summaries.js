@@ -6,6 +6,7 @@ export const summaries = [
   ["the registry has the tag, but not the whole image", "镜像仓库有该标签，但镜像不完整"],
   ["%s and %s would both be named %s in the registry", "{0} 和 {1} 在镜像仓库中会使用同一名称 {2}"],
   ["the registry accepts an index only with all its platforms, but %s subscribes to some", "镜像仓库只接受包含全部平台的索引，而 {0} 只订阅了部分平台"],
+  ["the group is frozen, and no site provides the image that %s had before the freeze", "分组已冻结，而没有站点能提供 {0} 在冻结前的镜像"],
   ["the quota of project %s is used up", "项目 {0} 的配额已用完"],
   ["%s of %s bytes", "{0} 字节，应为 {1} 字节"],
   ["%s of %s, and %s more are needed", "已用 {0}，上限 {1}，还需 {2}"],
