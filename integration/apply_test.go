@@ -36,7 +36,8 @@ echo '{apiVersion: fanout/v1, kind: Policy, metadata: {name: pay},
 
 const payWarning = "pay/** no longer needs an approval; the next push goes live"
 
-// TestApply_Pipeline runs the script of docs/settings.md for two commits, the older one last.
+// TestApply_Pipeline runs the script of docs/settings.md for two commits, the older one last. A third
+// commit changes no settings, and has no job.
 func TestApply_Pipeline(t *testing.T) {
 	if _, err := exec.LookPath("git"); err != nil {
 		t.Skip("git is not in PATH")
@@ -47,7 +48,8 @@ func TestApply_Pipeline(t *testing.T) {
 job() { git add fabric && git commit -qm "$1" && git clone -q --depth 1 "file://$PWD" "$1"; }
 job older
 cp pay.yaml fabric
-job newer`)
+job newer
+echo 1.1 > VERSION && git add VERSION && git commit -qm 'Bump the version [skip ci]'`)
 	const script = `sh "$DEPLOY/apply-settings.sh" fabric main`
 	sh("cd newer; "+script, "Policy pay created")
 	sh("cd older; "+script, "Skipped")
@@ -57,6 +59,11 @@ job newer`)
 	sh("git rm -q fabric/pay.yaml fabric/budgets.yaml fabric/access.yaml; git commit -qm less; cd newer; git pull -q; "+script,
 		"Warning: "+payWarning, "Budget offices deleted", "Access stays")
 	sh("fanoutctl audit", "warning: "+payWarning)
+
+	sh(`mkdir teams && touch teams/none.yaml && ln -s ../teams fabric/teams && git add teams fabric && git commit -qm link
+git -C older pull -q "$PWD" && cp pay.yaml teams && git add teams && git commit -qm 'Behind the link'
+git -C older remote set-url origin "$PWD"`)
+	sh("cd older; "+script, "Skipped")
 }
 
 // TestUpgrade_Apply_Long: apply works at each step of an upgrade from 0.4.0, and so does the fanoutctl of that release.
