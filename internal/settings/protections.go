@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/internal/rules/budget"
 	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/phrase"
@@ -120,13 +121,13 @@ func (l *losses) ofGroups() {
 		if was.GetKeep() > 0 && is.GetKeep() == 0 {
 			l.addFor(g, "subscribe.keep no longer limits the number of images")
 		}
-		if was.GetRepositories() != nil && is.GetRepositories() == nil {
+		if limitsRepositories(was) && !limitsRepositories(is) {
 			l.addFor(g, "subscribe.repositories no longer limits the repositories")
 		}
 		if lost := uncovered(was.GetExclude().GetPatterns(), is.GetExclude().GetPatterns()); len(lost) > 0 {
 			l.addFor(g, "subscribe.exclude no longer keeps out %s", phrase.List(lost, maxNamed))
 		}
-		if proto.Size(was.GetTags()) > 0 && proto.Size(is.GetTags()) == 0 {
+		if limitsTags(was) && !limitsTags(is) {
 			l.addFor(g, "subscribe.tags no longer limits the tags")
 		} else if lost := missing(was.GetTags().GetExclude(), is.GetTags().GetExclude()); len(lost) > 0 {
 			l.addFor(g, "subscribe.tags no longer excludes %s", phrase.List(lost, maxNamed))
@@ -134,6 +135,18 @@ func (l *losses) ofGroups() {
 		l.ofDrift(g, "changed", was.GetDriftChanged(), is.GetDriftChanged())
 		l.ofDrift(g, "deleted", was.GetDriftDeleted(), is.GetDriftDeleted())
 	}
+}
+
+func limitsRepositories(v *catalogv1.GroupValues) bool {
+	return v.GetRepositories() != nil && !slices.Contains(v.GetRepositories().GetPatterns(), pattern.Everything)
+}
+
+func limitsTags(v *catalogv1.GroupValues) bool {
+	filter := proto.CloneOf(v.GetTags())
+	if slices.Contains(filter.GetInclude(), "*") {
+		filter.Include = nil
+	}
+	return proto.Size(filter) > 0
 }
 
 func (l *losses) ofDrift(g group, key, was, is string) {

@@ -151,3 +151,18 @@ func TestRemovedProtections_ManyPatterns(t *testing.T) {
 		t.Errorf("%d warnings: %q", len(got), got)
 	}
 }
+
+// A pattern that matches everything is the same as no limit.
+func TestRemovedProtections_SubscribeToEverything(t *testing.T) {
+	groups := []*catalogv1.Group{{Path: "hq/a", Own: &catalogv1.GroupValues{}}}
+	subscribed := func(to string) Settings { return read(t, doc("Group", "g", "{groups: [hq/a], subscribe: "+to+"}")) }
+	some := subscribed("{repositories: ['shop/**'], tags: {include: ['v*']}}")
+	all := subscribed("{repositories: ['**'], tags: {include: ['*']}}")
+	want := RemovedProtections(some, Settings{}, groups)
+	if got := RemovedProtections(some, all, groups); len(got) != 2 || !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if got := RemovedProtections(all, Settings{}, groups); len(got) > 0 {
+		t.Errorf("there was no limit, but: %q", got)
+	}
+}
