@@ -42,7 +42,7 @@ their names, and a new one comes as early as that order allows.
   fanoutctl get -o yaml > fabric.yaml`,
 		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			files, err := a.readSettings(o.paths)
+			files, err := a.readSettings(o)
 			if err != nil {
 				return err
 			}
@@ -61,11 +61,11 @@ their names, and a new one comes as early as that order allows.
 	return cmd
 }
 
-func (a *app) readSettings(paths []string) (settings.Settings, error) {
+func (a *app) readSettings(o applyFlags) (settings.Settings, error) {
 	var r settings.Reader
 	var errs []error
-	for _, path := range paths {
-		files, err := r.Files(path)
+	for _, path := range o.paths {
+		files, err := r.Files(path, o.paths...)
 		errs = append(errs, err)
 		for _, file := range files {
 			data, err := a.readInput(file)
@@ -76,6 +76,12 @@ func (a *app) readSettings(paths []string) (settings.Settings, error) {
 			if err := r.CheckLimits(); err != nil {
 				return r.Settings, fmt.Errorf("%s: %w", file, err)
 			}
+		}
+	}
+	if o.pruneAll {
+		for _, link := range r.BrokenLinks {
+			errs = append(errs, fmt.Errorf("%s is a broken link, and --prune-all would delete the documents behind it; "+
+				"check out its target, or remove the link", link))
 		}
 	}
 	if err := errors.Join(errs...); err != nil {

@@ -68,7 +68,12 @@ func TestApply_AsksAboutWhatCameMeanwhile(t *testing.T) {
 }
 
 func TestApply_RefusesWithoutAnAgent(t *testing.T) {
+	partial := settingsDir(t, 1, "Policy", "{repositories: [shop/**], delivery: staged}")
+	if err := os.Symlink("../submodule/teams", filepath.Join(partial, "teams")); err != nil {
+		t.Fatal(err)
+	}
 	for want, dir := range map[string]string{
+		"would delete":     partial,
 		"has no files":     t.TempDir(),
 		"have no settings": settingsDir(t, 0, "", ""),
 		"257 policies":     settingsDir(t, 257, "Policy", "{repositories: [shop/**], delivery: staged}"),

@@ -16,7 +16,9 @@ const maxFiles = 5000
 
 // Files returns the YAML files in a directory and below it, in the order of their names, without hidden ones. It follows
 // symbolic links, and warns of those that it can't follow. It returns any other path as it is.
-func (r *Reader) Files(path string) ([]string, error) {
+//
+// given are all paths of the command. A linked directory does not repeat the files that they have.
+func (r *Reader) Files(path string, given ...string) ([]string, error) {
 	if info, err := os.Stat(path); path == "-" || err != nil || !info.IsDir() {
 		return []string{path}, nil // reading it reports the error
 	}
@@ -24,12 +26,19 @@ func (r *Reader) Files(path string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := walk{roots: []string{root}}
+	w := walk{roots: []string{root}, elsewhere: slices.Clone(r.linked)}
+	for _, other := range given {
+		if resolved, err := realPath(other); err == nil { // reading it reports an error
+			w.elsewhere = append(w.elsewhere, resolved)
+		}
+	}
 	if err := w.directory(path); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	r.Warnings = append(r.Warnings, w.warnings...)
-	if w.files == nil {
+	r.linked = append(r.linked, w.roots[1:]...)
+	r.BrokenLinks = append(r.BrokenLinks, w.broken...)
+	if w.files == nil && !w.repeats {
 		return nil, fmt.Errorf("%s has no files whose names end with .yaml or .yml", path)
 	}
 	return w.files, nil
@@ -37,9 +46,13 @@ func (r *Reader) Files(path string) ([]string, error) {
 
 // walk collects the files below one directory.
 type walk struct {
-	roots    []string // the real paths of that directory, and of the links that were followed
-	files    []string
-	warnings []plan.Warning
+	roots     []string // the real paths of that directory, and of the links that were followed
+	elsewhere []string // the real paths of what the command reads without these links
+	inLinks   int      // the number of links that lead to the current directory
+	repeats   bool     // a file was left out, because it is read elsewhere
+	files     []string
+	broken    []string
+	warnings  []plan.Warning
 }
 
 func (w *walk) directory(dir string) error {
@@ -65,19 +78,31 @@ func (w *walk) directory(dir string) error {
 }
 
 func (w *walk) file(path string) error {
-	if slices.Contains([]string{".yaml", ".yml"}, strings.ToLower(filepath.Ext(path))) {
-		w.files = append(w.files, path)
+	if !slices.Contains([]string{".yaml", ".yml"}, strings.ToLower(filepath.Ext(path))) {
+		return nil
 	}
+	if w.inLinks > 0 && w.isReadElsewhere(path) {
+		w.repeats = true
+		return nil
+	}
+	w.files = append(w.files, path)
 	if len(w.files) > maxFiles {
 		return fmt.Errorf("has more than %d YAML files; check that this is the right directory", maxFiles)
 	}
 	return nil
 }
 
+func (w *walk) isReadElsewhere(path string) bool {
+	dir, err := realPath(filepath.Dir(path))
+	file := filepath.Join(dir, filepath.Base(path))
+	return err == nil && slices.ContainsFunc(w.elsewhere, func(root string) bool { return reaches(root, file) })
+}
+
 func (w *walk) link(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
 		w.warnings = append(w.warnings, plan.Warning{File: path, Text: "is not read, because it is a broken link"})
+		w.broken = append(w.broken, path)
 	}
 	if err != nil || !info.IsDir() {
 		return w.file(path) // a broken link with the name of a YAML file is an error when it is read
@@ -96,6 +121,8 @@ func (w *walk) link(path string) error {
 		}
 	}
 	w.roots = append(w.roots, target)
+	w.inLinks++
+	defer func() { w.inLinks-- }()
 	return w.directory(path)
 }
 

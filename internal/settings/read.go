@@ -29,8 +29,11 @@ const maxWrong = 100
 type Reader struct {
 	Settings
 	Warnings []plan.Warning
+	// BrokenLinks may stand for directories whose documents are missing.
+	BrokenLinks []string
 
-	seen map[string]string // where each kind and name was found
+	linked []string          // the real paths of the linked directories that Files has followed
+	seen   map[string]string // where each kind and name was found
 }
 
 // Add reads a file with documents of any kinds. It returns the errors in it, each with its line.

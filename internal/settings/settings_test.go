@@ -141,6 +141,38 @@ func TestFiles_Links(t *testing.T) {
 	}
 }
 
+// A command may name a linked directory or its files, too. They are read once, at the place where it names them.
+func TestFiles_LinkedAndGiven(t *testing.T) {
+	t.Chdir(t.TempDir())
+	err := errors.Join(os.Mkdir("a", 0o750), os.Mkdir("b", 0o750), os.Mkdir("common", 0o750),
+		os.WriteFile("a/z.yaml", nil, 0o600), os.WriteFile("common/c.yaml", nil, 0o600),
+		os.Symlink("../common", "a/link"), os.Symlink("../common", "b/link"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for given, want := range map[string]string{
+		"a common":        "a/z.yaml common/c.yaml",
+		"common a":        "common/c.yaml a/z.yaml",
+		"a a/link/":       "a/z.yaml a/link/c.yaml",
+		"a common/c.yaml": "a/z.yaml common/c.yaml",
+		"a b":             "a/link/c.yaml a/z.yaml",
+	} {
+		var r Reader
+		var got []string
+		paths := strings.Fields(given)
+		for _, path := range paths {
+			files, err := r.Files(path, paths...)
+			if err != nil {
+				t.Fatal(err)
+			}
+			got = append(got, files...)
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%s: got %v, want %s", given, got, want)
+		}
+	}
+}
+
 func TestAdd_FullWidthLabels(t *testing.T) {
 	for labels, want := range map[string]int{
 		"{size: “city”}": 3, "{size: city，region：south}": 3, "{size: city\u3000}": 3, "{size：city: x}": 3, "{size: ｃity}": 3,
