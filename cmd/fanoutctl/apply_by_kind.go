@@ -24,10 +24,13 @@ func (a *app) applyByKind(
 	if err != nil {
 		return nil, err
 	}
-	admin := access.Check(stored.Access, access.Person{Name: user}, access.Action{Verb: access.Administer}) == nil
-	merged, err := settings.Merge(stored, req, admin)
+	merged, err := settings.Merge(stored, req)
 	if err != nil {
 		return nil, err
+	}
+	admin := access.Check(stored.Access, access.Person{Name: user}, access.Action{Verb: access.Administer}) == nil
+	if merged.Requests.Access != nil && req.GetDryRun() && !admin { // a viewer has no role admin to lose
+		merged.Requests.Access.Force = true
 	}
 	checked, err := client.Call(ctx, c.CheckSettings, merged.Requests)
 	if err != nil {

@@ -25,7 +25,7 @@ type busyHeadquarters struct {
 func (h *busyHeadquarters) ApplySettings(_ context.Context, req *adminv1.ApplySettingsRequest) (*adminv1.ApplySettingsResponse, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	merged, err := settings.Merge(h.stored, req, true)
+	merged, err := settings.Merge(h.stored, req)
 	if err != nil {
 		return nil, err
 	}

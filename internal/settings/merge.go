@@ -28,9 +28,8 @@ type Merged struct {
 	SetsGroups bool
 }
 
-// Merge applies a request to some settings, which it does not modify. admin means that its author has that role now.
-// Its errors are gRPC statuses.
-func Merge(stored Settings, req *adminv1.ApplySettingsRequest, admin bool) (*Merged, error) {
+// Merge applies a request to some settings, which it does not modify. Its errors are gRPC statuses.
+func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) {
 	checksum := stored.Checksum()
 	if req.GetExpect() != "" && req.GetExpect() != checksum {
 		return nil, status.Error(codes.Aborted, "the settings have changed since the dry run; nothing was changed")
@@ -65,8 +64,8 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest, admin bool) (*Mer
 		Requests: requestsFor(next, changes),
 	}
 	m.addGroups(stored, req)
-	if m.Requests.Access != nil { // a viewer's dry run has no role admin to lose
-		m.Requests.Access.Force = req.GetForce() || req.GetDryRun() && !admin
+	if m.Requests.Access != nil {
+		m.Requests.Access.Force = req.GetForce()
 	}
 	return m, nil
 }

@@ -51,7 +51,7 @@ func TestMerge(t *testing.T) {
 	} {
 		req := read(t, tt.files).Request()
 		req.Prune, req.PruneAll = tt.flag == "prune", tt.flag == "prune-all"
-		m, err := Merge(stored, req, true)
+		m, err := Merge(stored, req)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -76,13 +76,13 @@ func TestMerge_Refusals(t *testing.T) {
 		"defined twice": {Policies: []*catalogv1.Policy{policies[0], policies[0]}},
 		"has the name":  {Plans: []*adminv1.PlanDocument{{Name: "other", File: []byte(aPlan)}}},
 	} {
-		if _, err := Merge(stored, req, true); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
+		if _, err := Merge(stored, req); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %s", err, want)
 		}
 	}
 	req := read(t, aPlan).Request()
 	req.Expect = read(t, strings.Replace(everything, "keep: 3", "keep: 4", 1)).Checksum()
-	if _, err := Merge(stored, req, true); status.Code(err) != codes.Aborted {
+	if _, err := Merge(stored, req); status.Code(err) != codes.Aborted {
 		t.Errorf("with the checksum of other settings: %v", err)
 	}
 }

@@ -108,6 +108,27 @@ func TestApply_OlderCommit(t *testing.T) {
 	})
 }
 
+// TestApply_AuditNamesWhatChanged: each kind that changes has the action of its own command, and no other kind has.
+func TestApply_AuditNamesWhatChanged(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq := start(t, spec{name: "hq-a", group: "hq"})["hq-a"]
+		stays := settingDoc("Access", "access", "{bindings: [{role: admin, users: ['*']}]}") +
+			settingDoc("Budget", "b", "{groups: [hq/a], link: [{rate: 1Mbps}]}") +
+			settingDoc("Policy", "shop", "{repositories: [shop/**], delivery: staged}") +
+			settingDoc("Plan", "p", "{waves: [{name: all, groups: ['**']}]}")
+		hq.applyFile(stays + settingDoc("Group", "g", "{groups: [hq/a]}"))
+		before := hq.auditMessages()
+		must(t, says(before, "SetBudgets b created", "SetPolicies shop created", "SetPlan p created",
+			"SetGroupConfigs g created", "SetAccess access"))
+
+		hq.applyFile(stays, "--prune-all", "--dry-run")
+		hq.applyFile(stays, "--prune-all")
+		if got := strings.TrimPrefix(hq.auditMessages(), before); got != "ApplySettings \nSetGroupConfigs g deleted\n" {
+			t.Errorf("the new entries are:\n%s", got)
+		}
+	})
+}
+
 // TestApply_PartOfADirectory: one file does not pass the exception before it, and only --prune-all deletes a whole kind.
 func TestApply_PartOfADirectory(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
@@ -293,6 +314,34 @@ func TestApply_Together(t *testing.T) {
 		must(t, errors.Join(errs...))
 		if got := len(hq.storedSettings().Documents()); got != 2*len(errs) {
 			t.Errorf("%d of %d documents are stored", got, 2*len(errs))
+		}
+	})
+}
+
+// TestApply_DryRunOfAViewer: the check of a merge request refuses the roles that the admin's job would refuse.
+func TestApply_DryRunOfAViewer(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		f := newIssuing(t, time.Hour)
+		ann, viewer := f.user("ann", f.hq), f.user("ci", f.hq)
+		roles := func(spec string, flags ...string) *adminv1.ApplySettingsRequest {
+			return applyRequest(t, settingDoc("Access", "access", spec), flags...)
+		}
+		for spec, refused := range map[string]bool{
+			"{grants: [{groups: [hq/gd], repositories: [a/**]}]}": true,
+			"{bindings: [{role: viewer, users: [ci]}]}":           true,
+			"{bindings: [{role: admin, users: [anne]}]}":          true,
+			"{bindings: [{role: admin, users: [ann]}]}":           false,
+			"{bindings: [{role: admin, users: ['*']}]}":           false,
+		} {
+			eventually(t, "the roles apply", func() error {
+				_, err := ann.ApplySettings(t.Context(), roles("{bindings: [{role: admin, users: [ann, bob]}, {role: viewer, users: [ci]}]}"))
+				return err
+			})
+			_, dryErr := viewer.ApplySettings(t.Context(), roles(spec, "--dry-run"))
+			_, err := ann.ApplySettings(t.Context(), roles(spec))
+			if (dryErr != nil) != refused || (err != nil) != refused {
+				t.Errorf("%s: the dry run says %v, and the real run %v", spec, dryErr, err)
+			}
 		}
 	})
 }

@@ -7,8 +7,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/settings"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/access"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
@@ -48,8 +46,7 @@ func (s *SettingsHandlers) applySettings(
 	}
 	var resp *adminv1.ApplySettingsResponse
 	c, err := run(ctx, actor, func(snap *catalog.Snapshot) (*adminv1.CheckSettingsRequest, error) {
-		admin := guard.Allow(ctx, access.Action{Verb: access.Administer}) == nil
-		merged, err := settings.Merge(settings.Stored(snap), req, admin)
+		merged, err := settings.Merge(settings.Stored(snap), req)
 		if err != nil {
 			return nil, err
 		}

@@ -206,6 +206,9 @@ func (s *SettingsHandlers) checkRoles(ctx context.Context, now, next *catalogv1.
 			"table, so everybody with a user certificate would have every role; add the %s that 'fanoutctl access list' "+
 			"shows, or use --force", phrase.Count(len(now.GetBindings()), "binding"))
 	}
+	if guard.Allow(ctx, access.Action{Verb: access.Administer}) != nil { // a dry run, and somebody else makes the real one
+		return s.checkAnAdminStays(now, next)
+	}
 	person := access.Person{Name: actor}
 	if c, ok := guard.From(ctx); ok {
 		person = c.Person
@@ -215,4 +218,30 @@ func (s *SettingsHandlers) checkRoles(ctx context.Context, now, next *catalogv1.
 			"this again; add {role: admin, users: [%s]}, or use --force", actor, actor)
 	}
 	return nil
+}
+
+// checkAnAdminStays refuses a table that would lock out whichever admin applies it. The members of teams are not known
+// here, so it assumes that everybody is in all teams.
+func (s *SettingsHandlers) checkAnAdminStays(now, next *catalogv1.Access) error {
+	names, teams := []string{access.Everybody}, []string{}
+	for _, b := range slices.Concat(now.GetBindings(), next.GetBindings()) {
+		names, teams = append(names, b.GetUsers()...), append(teams, b.GetTeams()...)
+	}
+	administer := access.Action{Verb: access.Administer, Group: s.Config.Group}
+	hasAdmin := false
+	for _, name := range names {
+		person := access.Person{Name: name, Teams: teams}
+		if access.Check(now, person, administer) != nil {
+			continue
+		}
+		if access.Check(next, person, administer) == nil {
+			return nil
+		}
+		hasAdmin = true
+	}
+	if !hasAdmin { // the roles are applied through the socket, which needs none
+		return nil
+	}
+	return status.Error(codes.FailedPrecondition, "all current admins would lose that role, so none of them can apply "+
+		"this; keep the role admin for the user who applies it, or use --force")
 }

@@ -77,6 +77,9 @@ func (g *Guard) begin(
 		default:
 			done(calls.Failed, status.Convert(err).Message())
 		}
+		if applied, ok := resp.(*adminv1.ApplySettingsResponse); ok && err == nil {
+			g.logKinds(entry, applied)
+		}
 	}
 }
 
