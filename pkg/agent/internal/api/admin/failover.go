@@ -75,6 +75,20 @@ func (s *Base) otherReader(ctx context.Context) (site string, worksHere bool) {
 	return site, worksHere
 }
 
+// fallbackReader returns the member to ask after this one's registry has failed; "" if there is none. The root learns
+// the result of a probe some seconds after this member does.
+func (s *PublishHandlers) fallbackReader(ctx context.Context) string {
+	if site, _ := s.otherReader(ctx); site != "" || peers.Forwarded(ctx) {
+		return site
+	}
+	for _, m := range s.Node.Roster().Members {
+		if m.Site != s.Config.Site && s.Desired.SharesWith(m.Site) {
+			return m.Site
+		}
+	}
+	return ""
+}
+
 // mayBePushedElsewhere reports whether this member's image could be mistaken for the push that a caller means.
 func mayBePushedElsewhere(ctx context.Context, req *adminv1.PublishRequest) bool {
 	knowsImage := req.GetResumed() || wantedDigest(req) != ""

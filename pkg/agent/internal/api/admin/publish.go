@@ -145,7 +145,7 @@ func (s *PublishHandlers) publishTag(
 		return s.publishElsewhere(req, ref, actor, stream, err)
 	}
 	if err != nil {
-		if other, _ := s.otherReader(ctx); other != "" { // this member may have lost its way to the registry just now
+		if other := s.fallbackReader(ctx); other != "" { // this member may have lost its way to the registry just now
 			return relay(other)
 		}
 		return err
