@@ -55,3 +55,16 @@ func TestRolloutLog_Short(t *testing.T) {
 		}
 	})
 }
+
+// TestRolloutLog_Canary: the log says once that the rollout waits for a canary, although its phase stays the same.
+func TestRolloutLog_Canary(t *testing.T) {
+	l, r := &rolloutLog{}, release("staging")
+	defer l.pacer.Stop()
+	next := func() string { return strings.Join(l.changes(view.RolloutOf(r, nil, nil), newLocked()), "\n") }
+	next()
+	r.Reason = "waits because no group has tested the release"
+	r.Groups = append(r.Groups, &catalogv1.RolloutGroup{Group: "hq/a", Phase: "staging", Awaited: true})
+	if got := next() + next(); strings.Count(got, r.Reason) != 1 {
+		t.Errorf("the log has %q", got)
+	}
+}

@@ -48,7 +48,9 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 	if l.last == nil && doc.Undone != nil {
 		l.last = &view.Rollout{Waves: doc.Waves} // how far the waves came is no news in a rollback
 	} else if l.last != nil {
-		l.last.Reason = doc.Reason // a new reason alone gets no line
+		if len(doc.Awaited) == 0 { // a new reason alone gets a line only if a person may have to act
+			l.last.Reason = doc.Reason
+		}
 		if l.last.Phase == catalog.RolloutPaused && doc.Phase != l.last.Phase {
 			l.said.texts.Clear() // a person has acted, so the same phase is news again
 		}
