@@ -126,17 +126,37 @@ func testCanarySkipped(t *testing.T) {
 	p.statusAsks()
 }
 
-// TestCanary_Unsubscribed: a group that does not want the images tests nothing.
+// TestCanary_Unsubscribed: no wave waits for a group that does not want the images. The next wave is the canary.
 func TestCanary_Unsubscribed(t *testing.T) { inWorld(t, testCanaryUnsubscribed) }
 
 func testCanaryUnsubscribed(t *testing.T) {
 	c := startTwoCities(t)
-	c.hq.applyGroups(true, "{groups: [hq/sz], subscribe: {repositories: [other/**]}}")
+	c.hq.applyGroups(true, "{groups: [hq/hn], subscribe: {repositories: [other/**]}}")
 	time.Sleep(time.Minute)
-	p := c.hq.promote("prod/web:2", "live", canaryWave, lastWave)
-	p.statusAsks("hq/sz subscribes to none of its images")
-	c.hn.shows(liveRef, c.old)
-	p.skip("hq/sz")
+	bringBack := c.loseCanary("offline")
+	p := c.hq.promote("prod/web:2", "live", "{name: first, groups: [hq/hn]}", canaryWave, lastWave)
+	p.statusAsks("hq/sz is offline")
+	bringBack()
+	p.in("succeeded", 3)
+}
+
+// TestCanary_TestedEarlier: a canary that has the release from an earlier rollout may be away. It does not count if
+// that rollout has not reached it, or was rolled back.
+func TestCanary_TestedEarlier(t *testing.T) { inWorld(t, testCanaryTestedEarlier) }
+
+func testCanaryTestedEarlier(t *testing.T) {
+	c := startTwoCities(t)
+	c.hq.promote("prod/web:2", "live", canaryWave).in("succeeded", 1)
+	undone := c.hq.promote("prod/web:2", "undone", canaryWave)
+	undone.in("succeeded", 1)
+	undone.steer("rollback")
+	undone.in("rolled-back", 1)
+	c.loseCanary("offline")
+	c.hq.promote("prod/web:2", "missed", canaryWave).in("succeeded", 1)
+
+	c.hq.promote("prod/web:2", "undone", canaryWave, lastWave).statusAsks("hq/sz is offline")
+	c.hq.promote("prod/web:2", "missed", canaryWave, lastWave).statusAsks("hq/sz is offline")
+	c.hq.promote("prod/web:2", "live", canaryWave, lastWave).in("succeeded", 2)
 	c.hn.shows(liveRef, c.release)
 }
 

@@ -13,8 +13,8 @@ import (
 // canaries as usual while another one can still get the release. If none can, the absent ones are awaited: the wave
 // stays open, without a deadline, until one of them has the release or a person has skipped them all.
 
-// canaryLevel is the feature level from which a wave waits for its canaries.
-const canaryLevel = 9
+// CanaryLevel is the feature level from which a wave waits for its canaries.
+const CanaryLevel = 9
 
 // IsCanary reports whether later waves still depend on a group, or on another one of its wave, to test the release.
 func IsCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
@@ -52,14 +52,14 @@ func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 // awaitCanaries marks the canaries that the open wave waits for, and says so in the rollout's reason. It reports whether
 // there are any.
 func (a *walk) awaitCanaries() bool {
-	if a.m.level < canaryLevel || !a.r.Plan.Waves[a.r.Wave].NeedsCanary {
+	if a.m.level < CanaryLevel || !a.r.Plan.Waves[a.r.Wave].NeedsCanary {
 		return false
 	}
 	absent := a.absentCanaries()
 	for g := range a.groupsOf(a.r.Wave) {
 		g.Awaited = false
 	}
-	if len(absent) == 0 {
+	if len(absent) == 0 || a.testedEarlier() {
 		a.r.Reason = ""
 		return false
 	}
@@ -92,7 +92,8 @@ func (a *walk) absentCanaries() (absent []*catalogv1.RolloutGroup) {
 		switch {
 		case !canTest(a.r, g, a.r.Wave):
 		case g.Phase == GroupSkipped, g.Phase == GroupFailed: // a person or maxFailures has accepted that
-		case g.Phase == GroupOffline, g.Phase == GroupSucceeded, a.isAway(g), stillAway:
+		case g.Phase == GroupSucceeded: // it subscribes to none of the images, so waiting would change nothing
+		case g.Phase == GroupOffline, a.isAway(g), stillAway:
 			absent = append(absent, g)
 		default:
 			return nil
@@ -101,13 +102,35 @@ func (a *walk) absentCanaries() (absent []*catalogv1.RolloutGroup) {
 	return absent
 }
 
+// testedEarlier reports whether a group below headquarters has confirmed all images in an earlier rollout, and still has
+// them. That group may be away now, or be in no wave of this rollout.
+func (a *walk) testedEarlier() bool {
+	for _, earlier := range a.m.rollouts.Items() {
+		lacks := func(it *catalogv1.RolloutItem) bool { return !hasImage(earlier.Items, it) }
+		if earlier.Phase != RolloutSucceeded || slices.ContainsFunc(a.r.Items, lacks) {
+			continue
+		}
+		for _, g := range earlier.Groups {
+			if grouppath.Parent(g.Group) != "" && servesRelease(earlier, g) && a.showsAll(g.Group) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// showsAll reports whether the records give a group all images of the rollout.
+func (a *walk) showsAll(group string) bool {
+	return !slices.ContainsFunc(a.r.Items, func(it *catalogv1.RolloutItem) bool {
+		return ShownBy(a.record(itemRef(it)), group) != it.Target.GetDigest()
+	})
+}
+
 func whyAbsent(g *catalogv1.RolloutGroup) string {
-	switch {
-	case g.Phase == GroupSucceeded: // and yet no site has the release
-		return g.Group + " subscribes to none of its images"
-	case ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE:
+	switch ObstacleOf(g) {
+	case catalogv1.Obstacle_OBSTACLE_FREEZE:
 		return g.Group + " is frozen"
-	case ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_SHADOW:
+	case catalogv1.Obstacle_OBSTACLE_SHADOW:
 		return g.Group + " is in shadow mode"
 	}
 	return g.Group + " is offline"
@@ -116,7 +139,7 @@ func whyAbsent(g *catalogv1.RolloutGroup) string {
 // canaryReturned reports whether a canary that went offline after its release is back. Its failures and its deadline
 // then count again.
 func (a *walk) canaryReturned(g *catalogv1.RolloutGroup) bool {
-	if a.m.level < canaryLevel || g.Phase != GroupOffline || a.isAway(g) {
+	if a.m.level < CanaryLevel || g.Phase != GroupOffline || a.isAway(g) {
 		return false
 	}
 	return g.Awaited || a.isOpen(g) && IsCanary(a.r, g)

@@ -180,10 +180,10 @@ func (a *walk) steerGroup(s *catalogv1.SteerRollout) *Refusal {
 		return refuse(ErrInvalid, "rollout %s: group %s is not in its plan", a.r.Id, quote(s.Group))
 	}
 	if s.Verb == SteerSkip {
-		switch {
-		case g.Phase == GroupSkipped:
+		switch g.Phase {
+		case GroupSkipped:
 			return refuse(ErrUnchanged, "%s is skipped", g.Group)
-		case g.Phase == GroupSucceeded && !g.Awaited, g.Phase == GroupRolledBack:
+		case GroupSucceeded, GroupRolledBack:
 			return refuse(ErrInvalid, "%s is not waited for: it is %s", g.Group, g.Phase)
 		}
 		a.set(g, GroupSkipped, s.Reason)

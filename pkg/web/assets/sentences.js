@@ -23,7 +23,6 @@ const zh = [
   ["to continue without that group, run: fanoutctl rollout skip %s %s", "如需跳过该分组，请运行：fanoutctl rollout skip {0} {1}"],
   ["waits because no group has tested the release: %s", "正在等待，因为尚无分组验证过该版本：{0}"],
   ["%s, and %s more can't test it either", "{0}，另有 {1} 个分组也无法验证"],
-  ["%s subscribes to none of its images", "{0} 未订阅其中任何镜像"],
   ["%s is frozen", "{0} 已冻结"],
   ["%s is in shadow mode", "{0} 处于影子模式"],
   ["%s is offline", "{0} 已离线"],

@@ -36,6 +36,10 @@ func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutRespon
 	resp.Preflight = pl.Preflight(ctx, resp.GetRollout(), user)
 	reading.Wait()
 	resp.Warnings = append(resp.Warnings, backwards(resp.GetVersions())...)
+	subscribes := func(group string, ref catalog.Ref) bool {
+		return pl.Overview.InScope(group, ref.Repository) && pl.Desired.SelectedAt(group, ref)
+	}
+	previewCanaries(resp, pl.Node.Catalog().Level(), subscribes)
 	if pl.changesNothing(resp.GetRollout()) {
 		resp.Warnings = append(resp.Warnings, "this changes no registry: all its sites are in shadow mode")
 	}
