@@ -133,9 +133,7 @@ func (s *SettingsHandlers) SetGroupConfigs(
 			if err != nil {
 				return nil, err
 			}
-			return &adminv1.SetGroupConfigsResponse{
-				RemovedProtections: c.removed,
-			}, nil
+			return &adminv1.SetGroupConfigsResponse{RemovedProtections: c.removed}, nil
 		})
 }
 

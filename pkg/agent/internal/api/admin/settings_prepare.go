@@ -31,7 +31,7 @@ func always(req *adminv1.CheckSettingsRequest) settingsEdit {
 	return func(*catalog.Snapshot) (*adminv1.CheckSettingsRequest, error) { return req, nil }
 }
 
-// settingsChange is a change of settings with all that is said about it.
+// settingsChange is a change of settings with its warnings and its effects on the registries.
 type settingsChange struct {
 	before   *catalog.Snapshot
 	draft    *catalog.SettingsDraft
@@ -57,7 +57,7 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 		return s.prepare(ctx, actor, edit)
 	}
 	c := &settingsChange{before: snap, draft: snap.DraftSettings(actor)}
-	// Budgets and plans select groups by the labels that these will have.
+	// Budgets and plans select groups by their labels, so they are checked with the new Group documents.
 	var groups *catalogv1.GroupConfigs
 	if req.GetGroups() != nil {
 		groups = cmp.Or(req.GetGroups().GetConfigs(), &catalogv1.GroupConfigs{})
@@ -77,12 +77,12 @@ func (s *SettingsHandlers) prepare(ctx context.Context, actor string, edit setti
 		s.previewGroupConfigs(ctx, c, groups)
 		c.warn(rollout.LabelWarnings(snap, s.Config.Group, groups)...)
 	}
-	s.warnOfConsequences(c)
+	s.warnOfRemovedProtections(c)
 	return c, nil
 }
 
-// warnOfConsequences adds the warnings that compare the catalog before a change with the one after it.
-func (s *SettingsHandlers) warnOfConsequences(c *settingsChange) {
+// warnOfRemovedProtections adds a warning for each protection that a change removes.
+func (s *SettingsHandlers) warnOfRemovedProtections(c *settingsChange) {
 	before, after := c.before, c.draft.Result()
 	headquarters := &catalogv1.Group{Path: s.Config.Group, Own: groupconfig.Own(before.Settings())}
 	groups := slices.AppendSeq([]*catalogv1.Group{headquarters}, before.Groups())
@@ -163,7 +163,7 @@ func (s *SettingsHandlers) draftPolicies(c *settingsChange, req *adminv1.SetPoli
 
 func (s *SettingsHandlers) draftPlans(c *settingsChange, reqs []*adminv1.SetPlanRequest, groups *catalogv1.GroupConfigs) error {
 	for _, req := range reqs {
-		checked, sets, err := s.Promotions.CheckPlan(c.before, req, groups)
+		warnings, sets, err := s.Promotions.CheckPlan(c.before, req, groups)
 		if err != nil {
 			return err
 		}
@@ -172,7 +172,7 @@ func (s *SettingsHandlers) draftPlans(c *settingsChange, reqs []*adminv1.SetPlan
 				return err
 			}
 		}
-		c.warn(checked.GetWarnings()...)
+		c.warn(warnings...)
 	}
 	return nil
 }
@@ -206,7 +206,8 @@ func (s *SettingsHandlers) checkRoles(ctx context.Context, now, next *catalogv1.
 			"table, so everybody with a user certificate would have every role; add the %s that 'fanoutctl access list' "+
 			"shows, or use --force", phrase.Count(len(now.GetBindings()), "binding"))
 	}
-	if guard.Allow(ctx, access.Action{Verb: access.Administer}) != nil { // a dry run, and somebody else makes the real one
+	isAdmin := guard.Allow(ctx, access.Action{Verb: access.Administer}) == nil
+	if !isAdmin { // this is a viewer's dry run, and some admin will apply the change
 		return s.checkAnAdminStays(now, next)
 	}
 	person := access.Person{Name: actor}

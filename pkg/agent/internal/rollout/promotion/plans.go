@@ -22,9 +22,7 @@ import (
 // that come with it, or nil.
 func (pl *Planner) CheckPlan(
 	snap *catalog.Snapshot, req *adminv1.SetPlanRequest, next *catalogv1.GroupConfigs,
-) (*adminv1.SetPlanResponse, []*catalogv1.SetPlan, error) {
-	resp := &adminv1.SetPlanResponse{}
-	var changes []*catalogv1.SetPlan
+) (warnings []string, changes []*catalogv1.SetPlan, err error) {
 	if len(req.GetFile()) > 0 {
 		p, err := plan.Parse(cmp.Or(req.GetFileName(), "plan"), req.GetFile(), time.LoadLocation)
 		if err != nil {
@@ -32,21 +30,21 @@ func (pl *Planner) CheckPlan(
 		}
 		groups := pl.groups(pl.Node.Health())
 		if next != nil {
-			labels := groupconfig.Labels(pl.Node.Catalog(), pl.Config.Group, next)
+			labels := groupconfig.Labels(snap, pl.Config.Group, next)
 			for i, g := range groups {
 				groups[i].Labels = labels[g.Path]
 			}
 		}
-		resolved, warnings, err := plan.Resolve(p, groups)
+		resolved, advice, err := plan.Resolve(p, groups)
 		if err == nil {
 			err = rollout.AllowedChecks(pl.Config.Rollouts.Checks, pl.Node.Catalog().Level(), resolved)
 		}
 		if err != nil { // the groups or the configuration may follow
-			resp.Warnings = append(resp.Warnings, "promotions with this plan fail until this is fixed: "+
+			warnings = append(warnings, "promotions with this plan fail until this is fixed: "+
 				strings.ReplaceAll(err.Error(), "\n", "; "))
 		}
-		for _, w := range warnings {
-			resp.Warnings = append(resp.Warnings, w.String())
+		for _, w := range advice {
+			warnings = append(warnings, w.String())
 		}
 		changes = append(changes, &catalogv1.SetPlan{Name: p.Name, File: req.GetFile()})
 	}
@@ -56,7 +54,7 @@ func (pl *Planner) CheckPlan(
 		}
 		changes = append(changes, &catalogv1.SetPlan{Name: name})
 	}
-	return resp, changes, nil
+	return warnings, changes, nil
 }
 
 func noPlan(name string) error {
