@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
@@ -14,11 +13,9 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
-	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/identity"
-	"github.com/fanout-io/fanout/pkg/plan"
 )
 
 // begin logs a call that changes something, and returns what must be called when it has ended. refusal is the
@@ -81,24 +78,6 @@ func (g *Guard) begin(
 			g.logKinds(entry, applied)
 		}
 	}
-}
-
-// warningsOf returns the protections that a call has removed, in as few messages of the log as hold them all.
-func warningsOf(resp any) (messages []string) {
-	r, ok := resp.(interface{ GetRemovedProtections() []string })
-	if !ok {
-		return nil
-	}
-	const separator = ". "
-	for _, text := range r.GetRemovedProtections() {
-		text = phrase.Clip("warning: "+text, calls.MaxText)
-		if last := len(messages) - 1; last >= 0 && len(messages[last]+separator+text) <= calls.MaxText {
-			messages[last] += separator + text
-		} else {
-			messages = append(messages, text)
-		}
-	}
-	return messages
 }
 
 // details returns what a request wants beside its method, and why.
@@ -191,41 +170,4 @@ func (g *Guard) subjects(req any) (out []string) {
 		}
 	}
 	return kept
-}
-
-// settingsIn returns the options of a request that changes settings, and the names of its documents.
-func settingsIn(req any) (out []string) {
-	option := func(name string, set bool) {
-		if set {
-			out = append(out, name)
-		}
-	}
-	switch r := req.(type) {
-	case *adminv1.ApplySettingsRequest:
-		option("--allow-removals", r.GetAllowRemovals())
-		option("--prune", r.GetPrune())
-		option("--prune-all", r.GetPruneAll())
-		option("access", r.GetAccess() != nil)
-		return slices.Concat(out, namesOf(r.GetBudgets()), namesOf(r.GetPolicies()), namesOf(r.GetPlans()), namesOf(r.GetGroups()))
-	case *adminv1.SetPoliciesRequest:
-		return append(namesOf(r.GetPolicies()), r.GetRemove()...)
-	case *adminv1.SetBudgetsRequest:
-		return append(namesOf(r.GetBudgets()), r.GetRemove()...)
-	case *adminv1.SetGroupConfigsRequest:
-		option("--allow-removals", r.GetConfigs().GetAllowRemovals())
-		return append(out, namesOf(r.GetConfigs().GetConfigs())...)
-	case *adminv1.SetPlanRequest:
-		if p, err := plan.Parse("plan", r.GetFile(), time.LoadLocation); err == nil {
-			out = append(out, p.Name)
-		}
-		return append(out, r.GetRemove()...)
-	}
-	return nil
-}
-
-func namesOf[T interface{ GetName() string }](documents []T) (names []string) {
-	for _, d := range documents {
-		names = append(names, d.GetName())
-	}
-	return names
 }
