@@ -34,11 +34,13 @@ func (l *losses) ofPlan(was, is *plan.Plan) {
 			l.add("plan %s no longer has the wave %s", was.Name, w.Name)
 			continue
 		}
-		for _, loss := range waveLosses(w, is.Waves[successors[i]], was.Timezone == is.Timezone) {
+		next := is.Waves[successors[i]]
+		for _, loss := range waveLosses(w, next, was.Timezone == is.Timezone) {
 			l.add("plan %s: wave %s no longer %s", was.Name, w.Name, loss)
 		}
-		waitedByDefault := w.OnOffline == "skip" && !w.AlwaysSkipsOffline() && i+1 < len(was.Waves)
-		if waitedByDefault && is.Waves[successors[i]].AlwaysSkipsOffline() {
+		neededCanary := w.SkipsOfflineByDefault() && i+1 < len(was.Waves)
+		alwaysSkips := next.OnOffline == "skip" && !next.SkipsOfflineByDefault()
+		if neededCanary && alwaysSkips {
 			l.add("plan %s: wave %s no longer waits if all its groups are offline or frozen", was.Name, w.Name)
 		}
 	}
@@ -119,7 +121,8 @@ func mayExceed(q, other plan.Quantity) bool {
 	return q.N > 0 && other != plan.Quantity{N: 100, Percent: true}
 }
 
-// gateLosses names a check by its number, since its URL may have a secret.
+// gateLosses says what some gates did that the next ones do not. It names a check by its number, since its URL may
+// contain a secret.
 func gateLosses(was, is []*catalogv1.Gate, when string) (lost []string) {
 	switch old, next := approvals(was), approvals(is); {
 	case old > 0 && next == 0:

@@ -99,6 +99,10 @@ type Wave struct {
 	entries []place // of Groups
 }
 
+// SkipsOfflineByDefault reports whether a wave skips offline groups only because its file does not set onOffline. Such
+// a wave waits for a canary if other waves follow.
+func (w Wave) SkipsOfflineByDefault() bool { return w.OnOffline == DefaultOnOffline && !w.onOfflineSet }
+
 // place is a key in a file and its line. It is zero if the plan is not from a file.
 type place struct {
 	line int

@@ -139,8 +139,7 @@ func (r *resolver) wave(i int) *catalogv1.Wave {
 		Before: w.Before, After: w.After, Window: w.Window, OnFailure: w.OnFailure, OnOffline: w.OnOffline,
 		Deadline: durationpb.New(w.Deadline), Patterns: slices.Clone(w.Groups), MatchLabels: maps.Clone(w.MatchLabels),
 	}
-	skipsByDefault := w.OnOffline == DefaultOnOffline && !w.onOfflineSet
-	out.NeedsCanary = skipsByDefault && i+1 < len(r.plan.Waves)
+	out.NeedsCanary = w.SkipsOfflineByDefault() && i+1 < len(r.plan.Waves)
 	r.advise(i, out)
 	return out
 }
