@@ -160,8 +160,8 @@ func (a *app) apply(ctx context.Context, c *client.Client, files settings.Settin
 	}
 }
 
-// applyOnce makes a dry run, asks if it must, and applies the files. It returns the code Aborted if it may delete only
-// what the dry run has shown, and the settings have changed since.
+// applyOnce makes a dry run, asks if it must, and applies the files. Without --yes, it must delete only what the dry
+// run has shown. So a command that can delete returns the code Aborted if the settings have changed since then.
 func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Settings, o applyFlags) error {
 	req := files.Request()
 	req.Prune, req.PruneAll, req.AllowRemovals, req.Force = o.prune, o.pruneAll, o.allowRemovals, o.force

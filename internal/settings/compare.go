@@ -18,7 +18,8 @@ func compare(from, to Settings) (changes []*adminv1.SettingChange) {
 		for i, d := range next {
 			c := &adminv1.SettingChange{Kind: kind, Name: d.Name, Action: view.SettingCreated, Lines: difference("", d.Text)}
 			if at := indexOf(old, d); at >= 0 {
-				if c.Action, c.Lines = view.SettingUnchanged, difference(old[at].Text, d.Text); old[at].Text != d.Text {
+				c.Action, c.Lines = view.SettingUnchanged, difference(old[at].Text, d.Text)
+				if old[at].Text != d.Text {
 					c.Action = view.SettingChanged
 				} else if kept[0].Name != d.Name && kind != KindPlan {
 					c.Action = view.SettingMoved

@@ -17,7 +17,7 @@ const maxFiles = 5000
 // Files returns the YAML files in a directory and below it, in the order of their names, without hidden ones. It follows
 // symbolic links, and warns of those that it can't follow. It returns any other path as it is.
 //
-// given are all paths of the command. A linked directory does not repeat the files that they have.
+// given are all paths of the command. Files leaves out a file behind a link if one of these paths includes it.
 func (r *Reader) Files(path string, given ...string) ([]string, error) {
 	if info, err := os.Stat(path); path == "-" || err != nil || !info.IsDir() {
 		return []string{path}, nil // reading it reports the error
@@ -128,9 +128,12 @@ func (w *walk) link(path string) error {
 
 // reaches reports whether a walk of one directory comes to another without links.
 func reaches(from, to string) bool {
+	if from == to {
+		return true
+	}
 	rel, err := filepath.Rel(from, to)
-	// ".." counts as hidden, too.
-	return from == to || err == nil && !slices.ContainsFunc(strings.Split(filepath.ToSlash(rel), "/"), isHidden)
+	// The path to a directory outside of from starts with "..", which counts as hidden.
+	return err == nil && !slices.ContainsFunc(strings.Split(filepath.ToSlash(rel), "/"), isHidden)
 }
 
 func isHidden(name string) bool { return strings.HasPrefix(name, ".") }

@@ -65,8 +65,8 @@ func (n *comparisons) overlap(a, b rule) bool {
 	return false
 }
 
-// ofPolicies compares patterns, so it also speaks of repositories that nobody has pushed yet. If it can't tell whether
-// a repository is left to two patterns, it warns.
+// ofPolicies compares patterns, so it also covers repositories that nobody has pushed yet. If it can't tell whether
+// any repository passes from an old rule to a weaker new one, it warns.
 func (l *losses) ofPolicies(before, after []*catalogv1.Policy) {
 	if slices.Equal(before, after) {
 		return

@@ -160,7 +160,7 @@ func (s *childSender) welcome() error {
 func (s *childSender) relation(v catalog.View) catalog.Relation {
 	r := v.Relation(s.feed.At)
 	if r == catalog.RelationFollows && s.feed.At.GetEpoch() == "" && s.concernsFreeze() {
-		return catalog.RelationResync // only that has all frozen tags, and shows when the child has all records
+		return catalog.RelationResync // only a resync sends all frozen tags, and tells the child when it is complete
 	}
 	if r == catalog.RelationForeign && s.accepted != "" && s.accepted == v.Position().GetEpoch() {
 		return catalog.RelationResync

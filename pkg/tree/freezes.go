@@ -193,7 +193,7 @@ func (s *childSender) frozenTags(r *treev1.Records) (tags []*catalogv1.FrozenTag
 	return tags
 }
 
-// budget is messageBudget that also ends the message when the frozen tags of its records have the same size.
+// budget is like messageBudget. It also ends a message when its frozen tags exceed the size limit for records.
 func (s *childSender) budget(share int) func(*catalogv1.Record) bool {
 	snap, fits, frozen := s.l.n.Catalog(), s.l.n.messageBudget(share), 0
 	return func(rec *catalogv1.Record) bool {

@@ -64,7 +64,7 @@ func (dr *Deliverer) deliverFormer(ctx context.Context, record, wanted *catalogv
 	return dr.finish(m, "")
 }
 
-// freezeAllows reports whether no freeze keeps a tag from going from the observed digest to another.
+// freezeAllows reports whether the freezes let a tag move from the observed digest to the wanted one.
 func (dr *Deliverer) freezeAllows(wanted *catalogv1.Record, st refs.Stored, observed string) bool {
 	digest := wanted.GetTarget().GetDigest()
 	if f, _ := dr.Desired.Frozen(wanted); f == nil || st.Base == digest {

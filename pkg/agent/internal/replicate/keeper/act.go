@@ -22,8 +22,9 @@ func (k *Keeper) reconcileTag(ctx context.Context, ref catalog.Ref, why queue.Ca
 		return err
 	}
 	observed, refusal, err := k.Registry.Look(ctx, ref)
-	if served := observed != "" && refusal == nil; served && k.Registry.AwaitRescan(ctx, ref.Repository, observed) {
-		return k.reconcileTag(ctx, ref, why)
+	served := observed != "" && refusal == nil
+	if served && k.Registry.AwaitRescan(ctx, ref.Repository, observed) {
+		return k.reconcileTag(ctx, ref, why) // a scan may have started, so the registry may refuse the image now
 	}
 	if err != nil {
 		return k.leaveUnread(f, err)

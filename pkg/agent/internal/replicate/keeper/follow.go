@@ -237,7 +237,7 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 	st, err := f.Refs.Stored(ref)
 	delivered := st.HasApplied(snap, wanted) && f.Refs.HasAhead(record) && st.HasPlatforms(wanted, f.Desired.Platforms)
 	switch {
-	case st.Base == "" && f.Refs.HadImage(record, st):
+	case st.Base == "" && f.Refs.HadImage(record, st): // a new site must get what its frozen group had
 		f.Refs.Want(ref, wanted.GetRevision())
 		f.Queue.Renew(queue.KeyOf(ref))
 	case catalog.Optional(record):

@@ -80,7 +80,8 @@ func (k *Keeper) gather(f *facts, observed string) {
 	f.Distrusted = k.History.Distrusted(f.ref, f.state, observed)
 	f.HadImage = observed == "" && k.Refs.HadImage(f.record, f.state)
 	f.Unkept = f.wanted != nil && !f.wanted.GetDeleted() && !k.Desired.KeepsIn(snap, f.ref)
-	if f.Unkept && !f.state.Known && observed == catalog.TagDigest(f.wanted) && k.Refs.HadImage(f.record, f.state) {
+	adoptable := !f.state.Known && observed == catalog.TagDigest(f.wanted)
+	if f.Unkept && adoptable && k.Refs.HadImage(f.record, f.state) {
 		f.Unkept = false // a new agent adopts what the frozen group kept, so that it can remove that after the freeze
 	}
 	f.Stays = f.Unkept && observed != "" && !k.mayGo(snap, f.record)

@@ -39,7 +39,7 @@ func (r *Registry) PutManifest(ctx context.Context, repo, reference string, m re
 	return r.Client.PutManifest(ctx, repo, reference, m)
 }
 
-// AwaitRescan waits until a scan that this site's last put of an image causes has started. It reports whether it has
+// AwaitRescan waits until Harbor has had time to start the scan of a recently put image. It reports whether it has
 // waited. If so, the registry must be asked again whether it serves the image.
 func (r *Registry) AwaitRescan(ctx context.Context, repo, digest string) bool {
 	s := &r.rescans

@@ -13,8 +13,8 @@ import (
 // createdKey is the store's key for Table.created.
 const createdKey = "refs-created"
 
-// loadCreated reads since when this site stores what it does with tags. A store that has tags and no such time counts
-// as older than every freeze.
+// loadCreated reads when this site's store was created, and records that time in a new store. A store from an older
+// version has tags but no such time, so it counts as older than every freeze.
 func (t *Table) loadCreated() error {
 	values, err := t.deps.Store.Values(createdKey)
 	if err != nil {
@@ -98,7 +98,7 @@ func (t *Table) describeHad(snap *catalog.Snapshot, record *catalogv1.Record, di
 	return Had{}, causes.ErrFrozenLost
 }
 
-// HadImage reports whether a frozen tag must not stay missing: see Had.
+// HadImage reports whether a frozen tag had an image, even if that image is lost: see Had.
 func (t *Table) HadImage(record *catalogv1.Record, st Stored) bool {
 	had, err := t.Had(record, st)
 	return had.Wanted != nil || err != nil
