@@ -152,8 +152,8 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 	out := &catalogv1.ObservedGroup{Group: g.GetGroup(), State: catalog.ObservedDelivered,
 		Obstacle: catalogv1.Obstacle_OBSTACLE_NONE}
 	health := o.groups[g.GetGroup()]
-	if health == nil {
-		out.State, out.Reason = catalog.ObservedOffline, "the group is no longer known"
+	if why := o.whyUnknown(r, g); why != "" {
+		out.State, out.Reason = catalog.ObservedOffline, why
 		return out
 	}
 	if catalog.Ended(r) {
@@ -227,6 +227,28 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 		out.State = catalog.ObservedStaged
 	}
 	return out
+}
+
+// whyUnknown returns why the sites of a group can't be judged, or "". A group without sites would count as delivered.
+// But it has tested nothing, and may be the new machine of a frozen group that is about to get a bad release again.
+func (o *observer) whyUnknown(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) string {
+	health := o.groups[g.GetGroup()]
+	switch {
+	case health == nil:
+		return "the group is no longer known"
+	case o.isNew(health) && (catalog.UndoneOf(r) != nil || catalog.IsCanary(r, g)):
+		return "no report yet"
+	}
+	return ""
+}
+
+// isNew reports whether a group has attached, but its sites or its subscription are not known yet.
+func (o *observer) isNew(h *treev1.GroupHealth) bool {
+	if len(h.GetSites()) == 0 {
+		return h.GetGroup() != o.own && len(o.sites[h.GetGroup()]) == 0
+	}
+	stored, ok := o.snap.Group(h.GetGroup())
+	return ok && len(stored.GetSites()) == 0
 }
 
 // testsWithOtherSites reports whether a canary has lost only some of its sites. It does not count as offline until one

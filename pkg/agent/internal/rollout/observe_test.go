@@ -1,0 +1,40 @@
+package rollout
+
+import (
+	"testing"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// TestObserve_NewGroup: a group that has attached, and whose first report is not stored yet, has neither tested a release nor
+// left it. No other wave waits for it, since its parent may have refused it.
+func TestObserve_NewGroup(t *testing.T) {
+	t.Parallel()
+	c := newSignedCatalog(t)
+	c.must(&catalogv1.Change{Kind: &catalogv1.Change_SetGroup{SetGroup: &catalogv1.SetGroup{Group: &catalogv1.Group{Path: "hq/new"}}}})
+	o := NewObserver("hq", time.Now(), c.machine.Snapshot(), FabricView{Groups: []*treev1.GroupHealth{
+		{Group: "hq/silent"}, {Group: "hq/new", Sites: []*catalogv1.GroupSite{{Site: "new-a"}}},
+	}}, nil)
+	for _, x := range []struct {
+		phase  string
+		canary bool
+		want   string
+	}{
+		{catalog.RolloutRollingBack, false, catalog.ObservedOffline},
+		{catalog.RolloutRolledBack, false, catalog.ObservedOffline},
+		{catalog.RolloutRunning, true, catalog.ObservedOffline},
+		{catalog.RolloutRunning, false, catalog.ObservedDelivered},
+	} {
+		r := &catalogv1.Rollout{Phase: x.phase, Plan: &catalogv1.Plan{Waves: []*catalogv1.Wave{{NeedsCanary: x.canary}}}}
+		for _, path := range []string{"hq/silent", "hq/new"} {
+			g := &catalogv1.RolloutGroup{Group: path, Phase: catalog.GroupOffline, Attempts: 1}
+			if got := o.group(r, g).GetState(); got != x.want {
+				t.Errorf("%v: %s is %s", x, path, got)
+			}
+		}
+	}
+}
