@@ -51,6 +51,7 @@ func TestFreeze_OutlivesMachines(t *testing.T) {
 	for _, c := range []frozenLoss{
 		{name: "city", frozen: frozenCity, city: true},
 		{name: "city that froze itself", frozen: frozenCity, itself: true, city: true},
+		{name: "city with a slow clock", frozen: frozenCity, city: true, slowClock: true},
 		{name: "city of a frozen province", frozen: "hq/gd", city: true},
 		{name: "city of a frozen tree", frozen: "hq", city: true},
 		{name: "frozen province", frozen: "hq/gd", province: true},
@@ -65,7 +66,7 @@ func TestFreeze_OutlivesMachines(t *testing.T) {
 
 type frozenLoss struct {
 	name, frozen             string
-	itself                   bool
+	itself, slowClock        bool
 	city, province, registry bool // what is lost
 	members                  []spec
 }
@@ -105,6 +106,10 @@ func (c frozenLoss) run(t *testing.T) {
 		gd.dies()
 		hq.stop() // so the city reaches the new province before that has its freezes
 		gd.start()
+	}
+	if c.slowClock { // until NTP corrects it
+		city.host.SetClock(-8 * time.Hour)
+		time.AfterFunc(20*time.Second, func() { city.host.SetClock(0) })
 	}
 	if c.city {
 		city.start()

@@ -226,6 +226,7 @@ func (f *Follower) QueueKept(snap *catalog.Snapshot, changed map[string]bool) {
 
 // QueueRecord makes the ref of a record pending and queues it, unless this site has delivered that record.
 func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record) {
+	f.Refs.NoteFirstRecord(snap)
 	if f.Config.Headquarters() { // only there is the order of pushes decided
 		f.Refs.See(record)
 	}

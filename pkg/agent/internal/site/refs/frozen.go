@@ -13,8 +13,8 @@ import (
 // createdKey is the store's key for Table.created.
 const createdKey = "refs-created"
 
-// loadCreated reads when this site's store was created, and records that time in a new store. A store from an older
-// version has tags but no such time, so it counts as older than every freeze.
+// loadCreated reads when this site got its first record. A store from an older version has tags but no such time, so it
+// counts as older than every freeze.
 func (t *Table) loadCreated() error {
 	values, err := t.deps.Store.Values(createdKey)
 	if err != nil {
@@ -24,16 +24,36 @@ func (t *Table) loadCreated() error {
 		t.created, _ = time.Parse(time.RFC3339Nano, string(value))
 		return nil
 	}
-	empty := true
-	err = t.Each(func(catalog.Ref, Stored) bool {
-		empty = false
+	t.isNew = true
+	return t.Each(func(catalog.Ref, Stored) bool {
+		t.isNew = false
 		return false
 	})
-	if err != nil || !empty {
-		return err
+}
+
+// NoteFirstRecord stores the time at which a new site gets its first record. That is after the start of the freezes that
+// it knows, whatever the clock of a new machine says. If the store fails, the next call tries again.
+func (t *Table) NoteFirstRecord(snap *catalog.Snapshot) {
+	t.createdMu.Lock()
+	defer t.createdMu.Unlock()
+	if !t.isNew {
+		return
 	}
 	t.created = t.deps.Env.Now()
-	return t.deps.Store.PutValue(createdKey, []byte(t.created.Format(time.RFC3339Nano)))
+	for _, f := range snap.Freezes(t.created) {
+		if since := f.GetSince().AsTime(); !t.created.After(since) {
+			t.created = since.Add(time.Nanosecond)
+		}
+	}
+	err := t.deps.Store.PutValue(createdKey, []byte(t.created.Format(time.RFC3339Nano)))
+	t.isNew = err != nil
+}
+
+// isNewerThan reports whether this site got its first record after the start of a freeze.
+func (t *Table) isNewerThan(f *catalogv1.Freeze) bool {
+	t.createdMu.Lock()
+	defer t.createdMu.Unlock()
+	return t.isNew || t.created.After(f.GetSince().AsTime())
 }
 
 // Had is what a frozen tag showed.
@@ -54,7 +74,7 @@ func (t *Table) Had(record *catalogv1.Record, st Stored) (Had, error) {
 		return Had{}, nil
 	}
 	digest, known := st.Base, true
-	if digest == "" && t.created.After(freeze.GetSince().AsTime()) {
+	if digest == "" && t.isNewerThan(freeze) {
 		digest, known = view.ShownAtFreeze(snap, freeze, record)
 	}
 	if !known {

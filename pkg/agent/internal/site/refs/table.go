@@ -68,6 +68,10 @@ type Table struct {
 	deps     Deps
 	repairMu sync.Mutex // a repair changes in the store and in memory together
 
+	createdMu sync.Mutex
+	created   time.Time // see NoteFirstRecord
+	isNew     bool      // the store was empty, and does not have that time yet
+
 	mu      sync.Mutex
 	entries map[catalog.Ref]*entry // without those that are empty
 	// Indexes of the entries. edit keeps them up to date.
@@ -81,7 +85,6 @@ type Table struct {
 	moved     []*position           // see demoteEarlierBuilds
 	receiving bool                  // see ExpectOlder
 	opened    time.Time
-	created   time.Time // see loadCreated
 
 	repairs  uint64           // the number of the last repair
 	revision uint64           // see Reached
