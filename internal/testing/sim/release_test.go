@@ -174,8 +174,27 @@ func freeze(s *sim, r *rand.Rand) action {
 				_, err := ask(g, (*process).SetFreeze, &adminv1.SetFreezeRequest{Group: g.path, Thaw: true})
 				return err
 			})
+			s.until("the groups above know of the thaw of "+g.path, g.checkThawReported)
 		}
 	}}
+}
+
+// checkThawReported returns an error while a group above may remember a freeze of g. That freeze would return if g
+// lost its data.
+func (g *group) checkThawReported() error {
+	ofGroup := func(f *catalogv1.Freeze) bool { return f.GetGroup() == g.path }
+	for above := g.parent; above != nil; above = above.parent {
+		for _, t := range above.sites {
+			p := t.running()
+			if p == nil || p.alive.Err() != nil || p.supervisor.Agent() == nil {
+				return fmt.Errorf("%s is down", t.name)
+			}
+			if slices.ContainsFunc(p.supervisor.Agent().Node.Catalog().FreezesBelow(), ofGroup) {
+				return fmt.Errorf("%s remembers the freeze", t.name)
+			}
+		}
+	}
+	return nil
 }
 
 // promote starts a rollout, and returns its ID.
