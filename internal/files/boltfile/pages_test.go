@@ -59,9 +59,18 @@ func churned(t testing.TB, options *bolt.Options, seed uint64) (copies stalepage
 	return copies
 }
 
+// allFlat checks the content as the callers of Check do. A stale copy of the root page is a valid page of any bucket,
+// and only the owner of the file knows that it has no nested buckets.
+func allFlat(tx *bolt.Tx) error {
+	return tx.ForEach(func(name []byte, _ *bolt.Bucket) error {
+		_, err := FlatBucket(tx, name)
+		return err
+	})
+}
+
 // refusedOrUsable returns nil if Check refuses some content, or if bbolt can work with it.
 func refusedOrUsable(path string, content []byte, options *bolt.Options) error {
-	err := cmp.Or(os.WriteFile(path, content, 0o600), Check(path, nil))
+	err := cmp.Or(os.WriteFile(path, content, 0o600), Check(path, allFlat))
 	if errors.Is(err, ErrDamaged) {
 		return nil
 	}
