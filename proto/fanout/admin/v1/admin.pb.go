@@ -1520,8 +1520,10 @@ type TreeMember struct {
 	RegistryUrls []string `protobuf:"bytes,130,rep,name=registry_urls,json=registryUrls,proto3" json:"registry_urls,omitempty"`
 	// shares_registry_with are the other members of the group that use the same registry, or the same storage.
 	SharesRegistryWith []string `protobuf:"bytes,150,rep,name=shares_registry_with,json=sharesRegistryWith,proto3" json:"shares_registry_with,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// expiries are the certificates, keys and accounts that the site depends on, and that end.
+	Expiries      []*v1.Expiry `protobuf:"bytes,160,rep,name=expiries,proto3" json:"expiries,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TreeMember) Reset() {
@@ -1774,6 +1776,13 @@ func (x *TreeMember) GetRegistryUrls() []string {
 func (x *TreeMember) GetSharesRegistryWith() []string {
 	if x != nil {
 		return x.SharesRegistryWith
+	}
+	return nil
+}
+
+func (x *TreeMember) GetExpiries() []*v1.Expiry {
+	if x != nil {
+		return x.Expiries
 	}
 	return nil
 }
@@ -12887,7 +12896,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\fdisplay_name\x18\x1e \x01(\tR\vdisplayName\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa2\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd7\n" +
 	"\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
@@ -12926,7 +12935,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x10accepted_missing\x18n \x01(\x04R\x0facceptedMissing\x12)\n" +
 	"\x10accepted_changed\x18o \x01(\x04R\x0facceptedChanged\x12$\n" +
 	"\rregistry_urls\x18\x82\x01 \x03(\tR\fregistryUrls\x121\n" +
-	"\x14shares_registry_with\x18\x96\x01 \x03(\tR\x12sharesRegistryWith\"h\n" +
+	"\x14shares_registry_with\x18\x96\x01 \x03(\tR\x12sharesRegistryWith\x123\n" +
+	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\"h\n" +
 	"\fWhereRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
@@ -14010,24 +14020,25 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*v1.Disk)(nil),                   // 169: fanout.tree.v1.Disk
 	(*v1.Shadow)(nil),                 // 170: fanout.tree.v1.Shadow
 	(*v1.RegistryName)(nil),           // 171: fanout.tree.v1.RegistryName
-	(*v1.BlobProgress)(nil),           // 172: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 173: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 174: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 175: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 176: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 177: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 178: fanout.catalog.v1.KeepRule
-	(*v11.Partial)(nil),               // 179: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 180: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 181: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 182: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 183: fanout.catalog.v1.FreezeException
-	(*v11.JoinToken)(nil),             // 184: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 185: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),           // 186: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),          // 187: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 188: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 189: fanout.transfer.v1.Priority
+	(*v1.Expiry)(nil),                 // 172: fanout.tree.v1.Expiry
+	(*v1.BlobProgress)(nil),           // 173: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 174: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 175: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 176: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 177: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 178: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 179: fanout.catalog.v1.KeepRule
+	(*v11.Partial)(nil),               // 180: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 181: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 182: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 183: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 184: fanout.catalog.v1.FreezeException
+	(*v11.JoinToken)(nil),             // 185: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 186: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),           // 187: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),          // 188: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 189: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 190: fanout.transfer.v1.Priority
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
@@ -14061,279 +14072,280 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	170, // 28: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
 	171, // 29: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
 	164, // 30: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	164, // 31: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
-	17,  // 32: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	165, // 33: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	166, // 34: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	167, // 35: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	164, // 36: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	164, // 37: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	161, // 38: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	164, // 39: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
-	20,  // 40: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
-	17,  // 41: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	161, // 42: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	164, // 43: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
-	23,  // 44: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	166, // 45: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	164, // 46: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	164, // 47: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	161, // 48: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	172, // 49: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	164, // 50: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	164, // 51: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
-	24,  // 52: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	164, // 53: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	164, // 54: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
-	27,  // 55: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	28,  // 56: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	164, // 57: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	164, // 58: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 59: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	173, // 60: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 61: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
-	19,  // 62: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	174, // 63: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
-	17,  // 64: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	50,  // 65: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	175, // 66: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	176, // 67: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
-	34,  // 68: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
-	37,  // 69: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
-	27,  // 70: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	174, // 71: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	177, // 72: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	178, // 73: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	145, // 74: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	164, // 75: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	164, // 76: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	164, // 77: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	164, // 78: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	37,  // 79: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	164, // 80: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	164, // 81: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	164, // 82: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	164, // 83: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	164, // 84: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	43,  // 85: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	93,  // 86: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	50,  // 87: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	51,  // 88: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	51,  // 89: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	164, // 90: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	51,  // 91: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	164, // 92: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	57,  // 93: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	56,  // 94: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	164, // 95: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	37,  // 96: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	37,  // 97: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	177, // 98: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	173, // 99: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	173, // 100: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	179, // 101: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	173, // 102: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	80,  // 103: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	81,  // 104: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	82,  // 105: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	83,  // 106: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	87,  // 107: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	157, // 108: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	86,  // 109: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	180, // 110: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	175, // 111: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	94,  // 112: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	92,  // 113: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	93,  // 114: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	90,  // 115: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	164, // 116: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	91,  // 117: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	158, // 118: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	164, // 119: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	87,  // 120: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	98,  // 121: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	87,  // 122: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	175, // 123: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	164, // 124: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	102, // 125: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	159, // 126: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	17,  // 127: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	175, // 128: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	176, // 129: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	176, // 130: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	176, // 131: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	181, // 132: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	181, // 133: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	182, // 134: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	182, // 135: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	182, // 136: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	164, // 137: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	164, // 138: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	164, // 139: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	183, // 140: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	168, // 141: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	160, // 142: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	162, // 143: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	162, // 144: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	184, // 145: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	184, // 146: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	185, // 147: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	185, // 148: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	176, // 149: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	135, // 150: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	186, // 151: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	182, // 152: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	137, // 153: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	140, // 154: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	146, // 155: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	107, // 156: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	111, // 157: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	116, // 158: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	143, // 159: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	140, // 160: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	187, // 161: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	187, // 162: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	185, // 163: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	185, // 164: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	188, // 165: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	188, // 166: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	164, // 167: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	152, // 168: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	28,  // 169: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	153, // 170: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	153, // 171: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	154, // 172: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	155, // 173: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	164, // 174: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	188, // 175: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	189, // 176: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	164, // 177: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	164, // 178: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	91,  // 179: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	164, // 180: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	8,   // 181: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 182: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	15,  // 183: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	18,  // 184: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	21,  // 185: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	25,  // 186: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	150, // 187: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	132, // 188: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	141, // 189: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	143, // 190: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	134, // 191: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	138, // 192: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	146, // 193: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	148, // 194: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	29,  // 195: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	31,  // 196: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	33,  // 197: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	35,  // 198: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	38,  // 199: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	42,  // 200: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	44,  // 201: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	46,  // 202: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	48,  // 203: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	52,  // 204: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	54,  // 205: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	58,  // 206: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	60,  // 207: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	62,  // 208: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	64,  // 209: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	68,  // 210: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	66,  // 211: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	70,  // 212: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	72,  // 213: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	74,  // 214: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	40,  // 215: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	88,  // 216: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	100, // 217: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	103, // 218: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	105, // 219: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	107, // 220: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	109, // 221: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	111, // 222: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	113, // 223: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	116, // 224: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	118, // 225: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	122, // 226: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	124, // 227: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	126, // 228: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	128, // 229: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	130, // 230: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	120, // 231: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	76,  // 232: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	78,  // 233: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	84,  // 234: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	97,  // 235: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	95,  // 236: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 237: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 238: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 239: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	10,  // 240: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 241: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	16,  // 242: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	19,  // 243: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	22,  // 244: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	26,  // 245: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	151, // 246: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	133, // 247: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	142, // 248: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	144, // 249: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	136, // 250: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	139, // 251: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	147, // 252: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	149, // 253: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	30,  // 254: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	32,  // 255: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	34,  // 256: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	36,  // 257: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	39,  // 258: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	43,  // 259: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	45,  // 260: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	47,  // 261: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	49,  // 262: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	53,  // 263: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	55,  // 264: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	59,  // 265: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	61,  // 266: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	63,  // 267: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	65,  // 268: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	69,  // 269: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	67,  // 270: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	71,  // 271: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	73,  // 272: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	75,  // 273: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	41,  // 274: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	89,  // 275: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	101, // 276: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	104, // 277: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	106, // 278: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	108, // 279: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	110, // 280: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	112, // 281: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	114, // 282: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	117, // 283: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	119, // 284: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	123, // 285: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	125, // 286: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	127, // 287: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	129, // 288: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	131, // 289: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	121, // 290: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	77,  // 291: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	79,  // 292: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	85,  // 293: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	99,  // 294: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	96,  // 295: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 296: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 297: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 298: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	240, // [240:299] is the sub-list for method output_type
-	181, // [181:240] is the sub-list for method input_type
-	181, // [181:181] is the sub-list for extension type_name
-	181, // [181:181] is the sub-list for extension extendee
-	0,   // [0:181] is the sub-list for field type_name
+	172, // 31: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	164, // 32: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	17,  // 33: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	165, // 34: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	166, // 35: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	167, // 36: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	164, // 37: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	164, // 38: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	161, // 39: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	164, // 40: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	20,  // 41: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
+	17,  // 42: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
+	161, // 43: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	164, // 44: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	23,  // 45: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
+	166, // 46: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	164, // 47: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	164, // 48: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	161, // 49: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	173, // 50: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	164, // 51: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	164, // 52: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	24,  // 53: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
+	164, // 54: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	164, // 55: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	27,  // 56: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	28,  // 57: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
+	164, // 58: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	164, // 59: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	13,  // 60: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
+	174, // 61: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 62: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
+	19,  // 63: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
+	175, // 64: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	17,  // 65: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	50,  // 66: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	176, // 67: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	177, // 68: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	34,  // 69: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
+	37,  // 70: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
+	27,  // 71: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	175, // 72: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	178, // 73: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	179, // 74: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	145, // 75: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	164, // 76: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	164, // 77: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	164, // 78: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	164, // 79: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	37,  // 80: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	164, // 81: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	164, // 82: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	164, // 83: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	164, // 84: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	164, // 85: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	43,  // 86: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	93,  // 87: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	50,  // 88: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	51,  // 89: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	51,  // 90: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	164, // 91: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	51,  // 92: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	164, // 93: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	57,  // 94: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	56,  // 95: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	164, // 96: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	37,  // 97: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	37,  // 98: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	178, // 99: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	174, // 100: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	174, // 101: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	180, // 102: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	174, // 103: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	80,  // 104: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	81,  // 105: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	82,  // 106: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	83,  // 107: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	87,  // 108: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	157, // 109: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	86,  // 110: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	181, // 111: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	176, // 112: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	94,  // 113: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	92,  // 114: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	93,  // 115: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	90,  // 116: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	164, // 117: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	91,  // 118: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	158, // 119: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	164, // 120: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	87,  // 121: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	98,  // 122: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	87,  // 123: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	176, // 124: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	164, // 125: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	102, // 126: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	159, // 127: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	17,  // 128: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	176, // 129: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	177, // 130: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	177, // 131: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	177, // 132: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	182, // 133: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	182, // 134: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	183, // 135: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	183, // 136: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	183, // 137: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	164, // 138: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	164, // 139: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	164, // 140: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	184, // 141: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	168, // 142: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	160, // 143: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	162, // 144: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	162, // 145: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	185, // 146: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	185, // 147: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	186, // 148: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	186, // 149: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	177, // 150: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	135, // 151: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	187, // 152: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	183, // 153: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	137, // 154: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	140, // 155: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	146, // 156: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	107, // 157: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	111, // 158: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	116, // 159: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	143, // 160: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	140, // 161: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	188, // 162: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	188, // 163: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	186, // 164: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	186, // 165: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	189, // 166: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	189, // 167: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	164, // 168: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	152, // 169: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	28,  // 170: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	153, // 171: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	153, // 172: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	154, // 173: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	155, // 174: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	164, // 175: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	189, // 176: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	190, // 177: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	164, // 178: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	164, // 179: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	91,  // 180: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	164, // 181: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	8,   // 182: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 183: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	15,  // 184: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	18,  // 185: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	21,  // 186: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	25,  // 187: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	150, // 188: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	132, // 189: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	141, // 190: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	143, // 191: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	134, // 192: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	138, // 193: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	146, // 194: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	148, // 195: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	29,  // 196: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	31,  // 197: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	33,  // 198: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	35,  // 199: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	38,  // 200: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	42,  // 201: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	44,  // 202: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	46,  // 203: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	48,  // 204: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	52,  // 205: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	54,  // 206: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	58,  // 207: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	60,  // 208: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	62,  // 209: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	64,  // 210: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	68,  // 211: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	66,  // 212: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	70,  // 213: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	72,  // 214: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	74,  // 215: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	40,  // 216: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	88,  // 217: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	100, // 218: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	103, // 219: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	105, // 220: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	107, // 221: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	109, // 222: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	111, // 223: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	113, // 224: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	116, // 225: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	118, // 226: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	122, // 227: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	124, // 228: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	126, // 229: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	128, // 230: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	130, // 231: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	120, // 232: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	76,  // 233: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	78,  // 234: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	84,  // 235: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	97,  // 236: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	95,  // 237: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 238: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 239: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 240: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	10,  // 241: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 242: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	16,  // 243: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	19,  // 244: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	22,  // 245: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	26,  // 246: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	151, // 247: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	133, // 248: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	142, // 249: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	144, // 250: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	136, // 251: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	139, // 252: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	147, // 253: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	149, // 254: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	30,  // 255: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	32,  // 256: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	34,  // 257: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	36,  // 258: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	39,  // 259: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	43,  // 260: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	45,  // 261: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	47,  // 262: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	49,  // 263: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	53,  // 264: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	55,  // 265: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	59,  // 266: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	61,  // 267: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	63,  // 268: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	65,  // 269: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	69,  // 270: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	67,  // 271: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	71,  // 272: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	73,  // 273: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	75,  // 274: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	41,  // 275: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	89,  // 276: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	101, // 277: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	104, // 278: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	106, // 279: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	108, // 280: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	110, // 281: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	112, // 282: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	114, // 283: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	117, // 284: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	119, // 285: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	123, // 286: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	125, // 287: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	127, // 288: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	129, // 289: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	131, // 290: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	121, // 291: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	77,  // 292: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	79,  // 293: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	85,  // 294: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	99,  // 295: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	96,  // 296: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 297: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 298: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 299: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	241, // [241:300] is the sub-list for method output_type
+	182, // [182:241] is the sub-list for method input_type
+	182, // [182:182] is the sub-list for extension type_name
+	182, // [182:182] is the sub-list for extension extendee
+	0,   // [0:182] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }

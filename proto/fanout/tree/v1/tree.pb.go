@@ -2642,8 +2642,10 @@ type SiteHealth struct {
 	Down *Trouble `protobuf:"bytes,143,opt,name=down,proto3" json:"down,omitempty"`
 	// shares_registry_with are the other members of the group that use the same registry, or the same storage.
 	SharesRegistryWith []string `protobuf:"bytes,150,rep,name=shares_registry_with,json=sharesRegistryWith,proto3" json:"shares_registry_with,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// expiries are the certificates, keys and accounts that the site depends on, and that end.
+	Expiries      []*Expiry `protobuf:"bytes,160,rep,name=expiries,proto3" json:"expiries,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SiteHealth) Reset() {
@@ -3033,6 +3035,77 @@ func (x *SiteHealth) GetSharesRegistryWith() []string {
 	return nil
 }
 
+func (x *SiteHealth) GetExpiries() []*Expiry {
+	if x != nil {
+		return x.Expiries
+	}
+	return nil
+}
+
+// Expiry is the end of a certificate, a key or an account.
+type Expiry struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// kind is fabric, authority, http, registry, signing-key or account. More may be added.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// not_after is when it ends.
+	NotAfter *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
+	// lifetime_seconds is its whole validity. 0 if not known.
+	LifetimeSeconds int64 `protobuf:"varint,3,opt,name=lifetime_seconds,json=lifetimeSeconds,proto3" json:"lifetime_seconds,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *Expiry) Reset() {
+	*x = Expiry{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Expiry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Expiry) ProtoMessage() {}
+
+func (x *Expiry) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
+func (*Expiry) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *Expiry) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Expiry) GetNotAfter() *timestamppb.Timestamp {
+	if x != nil {
+		return x.NotAfter
+	}
+	return nil
+}
+
+func (x *Expiry) GetLifetimeSeconds() int64 {
+	if x != nil {
+		return x.LifetimeSeconds
+	}
+	return 0
+}
+
 // Deferred says how far a site has put off records. The revision of its health stays below the first of them.
 type Deferred struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3049,7 +3122,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3061,7 +3134,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3074,7 +3147,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Deferred) GetLast() uint64 {
@@ -3113,7 +3186,7 @@ type PurgeReport struct {
 
 func (x *PurgeReport) Reset() {
 	*x = PurgeReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3125,7 +3198,7 @@ func (x *PurgeReport) String() string {
 func (*PurgeReport) ProtoMessage() {}
 
 func (x *PurgeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3138,7 +3211,7 @@ func (x *PurgeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeReport.ProtoReflect.Descriptor instead.
 func (*PurgeReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PurgeReport) GetRevision() uint64 {
@@ -3177,7 +3250,7 @@ type OpenPurge struct {
 
 func (x *OpenPurge) Reset() {
 	*x = OpenPurge{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3189,7 +3262,7 @@ func (x *OpenPurge) String() string {
 func (*OpenPurge) ProtoMessage() {}
 
 func (x *OpenPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3202,7 +3275,7 @@ func (x *OpenPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenPurge.ProtoReflect.Descriptor instead.
 func (*OpenPurge) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *OpenPurge) GetRevision() uint64 {
@@ -3238,7 +3311,7 @@ type Shadow struct {
 
 func (x *Shadow) Reset() {
 	*x = Shadow{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3250,7 +3323,7 @@ func (x *Shadow) String() string {
 func (*Shadow) ProtoMessage() {}
 
 func (x *Shadow) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3263,7 +3336,7 @@ func (x *Shadow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shadow.ProtoReflect.Descriptor instead.
 func (*Shadow) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Shadow) GetTakenOver() []string {
@@ -3286,7 +3359,7 @@ type RegistryName struct {
 
 func (x *RegistryName) Reset() {
 	*x = RegistryName{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3298,7 +3371,7 @@ func (x *RegistryName) String() string {
 func (*RegistryName) ProtoMessage() {}
 
 func (x *RegistryName) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3311,7 +3384,7 @@ func (x *RegistryName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryName.ProtoReflect.Descriptor instead.
 func (*RegistryName) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RegistryName) GetMatch() string {
@@ -3341,7 +3414,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3353,7 +3426,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3366,7 +3439,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Disk) GetFree() int64 {
@@ -3447,7 +3520,7 @@ type PendingRef struct {
 
 func (x *PendingRef) Reset() {
 	*x = PendingRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3459,7 +3532,7 @@ func (x *PendingRef) String() string {
 func (*PendingRef) ProtoMessage() {}
 
 func (x *PendingRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3472,7 +3545,7 @@ func (x *PendingRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRef.ProtoReflect.Descriptor instead.
 func (*PendingRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PendingRef) GetSite() string {
@@ -3650,7 +3723,7 @@ type PendingRuns struct {
 
 func (x *PendingRuns) Reset() {
 	*x = PendingRuns{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3662,7 +3735,7 @@ func (x *PendingRuns) String() string {
 func (*PendingRuns) ProtoMessage() {}
 
 func (x *PendingRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3675,7 +3748,7 @@ func (x *PendingRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRuns.ProtoReflect.Descriptor instead.
 func (*PendingRuns) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PendingRuns) GetRuns() []uint32 {
@@ -3773,7 +3846,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3785,7 +3858,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3798,7 +3871,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Trouble) GetCause() string {
@@ -3894,7 +3967,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3906,7 +3979,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3919,7 +3992,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -3986,7 +4059,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3998,7 +4071,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4011,7 +4084,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -4051,7 +4124,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4063,7 +4136,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4076,7 +4149,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -4117,7 +4190,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4129,7 +4202,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4142,7 +4215,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Checksums) GetId() string {
@@ -4184,7 +4257,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4196,7 +4269,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4209,7 +4282,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -4259,7 +4332,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4271,7 +4344,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4284,7 +4357,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -4400,7 +4473,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4412,7 +4485,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4425,7 +4498,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -4460,7 +4533,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4472,7 +4545,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4485,7 +4558,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -4513,7 +4586,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4525,7 +4598,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4538,7 +4611,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -4578,7 +4651,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4590,7 +4663,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4603,7 +4676,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
 }
 
 // IdentifyResponse identifies an agent.
@@ -4641,7 +4714,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4653,7 +4726,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4666,7 +4739,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -4782,7 +4855,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4794,7 +4867,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4807,7 +4880,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -4916,7 +4989,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4928,7 +5001,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4941,7 +5014,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -4967,7 +5040,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4979,7 +5052,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4992,7 +5065,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -5027,7 +5100,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5039,7 +5112,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5052,7 +5125,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -5079,7 +5152,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5091,7 +5164,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5104,7 +5177,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -5323,7 +5396,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x03own\x182 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x89\x11\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbe\x11\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -5380,7 +5453,12 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\bdeferred\x18\x8d\x01 \x01(\v2\x18.fanout.tree.v1.DeferredR\bdeferred\x12\x1b\n" +
 	"\bdiverged\x18\x8e\x01 \x01(\bR\bdiverged\x12,\n" +
 	"\x04down\x18\x8f\x01 \x01(\v2\x17.fanout.tree.v1.TroubleR\x04down\x121\n" +
-	"\x14shares_registry_with\x18\x96\x01 \x03(\tR\x12sharesRegistryWith\"R\n" +
+	"\x14shares_registry_with\x18\x96\x01 \x03(\tR\x12sharesRegistryWith\x123\n" +
+	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\"\x80\x01\n" +
+	"\x06Expiry\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x127\n" +
+	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12)\n" +
+	"\x10lifetime_seconds\x18\x03 \x01(\x03R\x0flifetimeSeconds\"R\n" +
 	"\bDeferred\x12\x12\n" +
 	"\x04last\x18\x01 \x01(\x04R\x04last\x12\x1a\n" +
 	"\bfollowed\x18\x02 \x01(\x04R\bfollowed\x12\x16\n" +
@@ -5584,7 +5662,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*ReportDownRequest)(nil),     // 0: fanout.tree.v1.ReportDownRequest
 	(*ReportDownResponse)(nil),    // 1: fanout.tree.v1.ReportDownResponse
@@ -5617,193 +5695,196 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*HealthUpdate)(nil),          // 28: fanout.tree.v1.HealthUpdate
 	(*GroupHealth)(nil),           // 29: fanout.tree.v1.GroupHealth
 	(*SiteHealth)(nil),            // 30: fanout.tree.v1.SiteHealth
-	(*Deferred)(nil),              // 31: fanout.tree.v1.Deferred
-	(*PurgeReport)(nil),           // 32: fanout.tree.v1.PurgeReport
-	(*OpenPurge)(nil),             // 33: fanout.tree.v1.OpenPurge
-	(*Shadow)(nil),                // 34: fanout.tree.v1.Shadow
-	(*RegistryName)(nil),          // 35: fanout.tree.v1.RegistryName
-	(*Disk)(nil),                  // 36: fanout.tree.v1.Disk
-	(*PendingRef)(nil),            // 37: fanout.tree.v1.PendingRef
-	(*PendingRuns)(nil),           // 38: fanout.tree.v1.PendingRuns
-	(*Trouble)(nil),               // 39: fanout.tree.v1.Trouble
-	(*BlobProgress)(nil),          // 40: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 41: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 42: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 43: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 44: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 45: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 46: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 47: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 48: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 49: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 50: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 51: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 52: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 53: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 54: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 55: fanout.tree.v1.RaftReply
-	nil,                           // 56: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 57: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 58: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 59: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 60: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 61: fanout.catalog.v1.Record
-	(*v1.Access)(nil),             // 62: fanout.catalog.v1.Access
-	(*v1.Position)(nil),           // 63: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 64: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 65: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 66: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 67: fanout.catalog.v1.Partial
-	(*v1.Ancestor)(nil),           // 68: fanout.catalog.v1.Ancestor
-	(*v1.Freeze)(nil),             // 69: fanout.catalog.v1.Freeze
-	(*v11.Manifest)(nil),          // 70: fanout.transfer.v1.Manifest
-	(*v1.FrozenTag)(nil),          // 71: fanout.catalog.v1.FrozenTag
-	(*timestamppb.Timestamp)(nil), // 72: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 73: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 74: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 75: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 76: fanout.catalog.v1.RateOverride
-	(*v1.GroupValues)(nil),        // 77: fanout.catalog.v1.GroupValues
-	(v11.DeltaStep)(0),            // 78: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 79: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 80: fanout.catalog.v1.Change
+	(*Expiry)(nil),                // 31: fanout.tree.v1.Expiry
+	(*Deferred)(nil),              // 32: fanout.tree.v1.Deferred
+	(*PurgeReport)(nil),           // 33: fanout.tree.v1.PurgeReport
+	(*OpenPurge)(nil),             // 34: fanout.tree.v1.OpenPurge
+	(*Shadow)(nil),                // 35: fanout.tree.v1.Shadow
+	(*RegistryName)(nil),          // 36: fanout.tree.v1.RegistryName
+	(*Disk)(nil),                  // 37: fanout.tree.v1.Disk
+	(*PendingRef)(nil),            // 38: fanout.tree.v1.PendingRef
+	(*PendingRuns)(nil),           // 39: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 40: fanout.tree.v1.Trouble
+	(*BlobProgress)(nil),          // 41: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 42: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 43: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 44: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 45: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 46: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 47: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 48: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 49: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 50: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 51: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 52: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 53: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 54: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 55: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 56: fanout.tree.v1.RaftReply
+	nil,                           // 57: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 58: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 59: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 60: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 61: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 62: fanout.catalog.v1.Record
+	(*v1.Access)(nil),             // 63: fanout.catalog.v1.Access
+	(*v1.Position)(nil),           // 64: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 65: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 66: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 67: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 68: fanout.catalog.v1.Partial
+	(*v1.Ancestor)(nil),           // 69: fanout.catalog.v1.Ancestor
+	(*v1.Freeze)(nil),             // 70: fanout.catalog.v1.Freeze
+	(*v11.Manifest)(nil),          // 71: fanout.transfer.v1.Manifest
+	(*v1.FrozenTag)(nil),          // 72: fanout.catalog.v1.FrozenTag
+	(*timestamppb.Timestamp)(nil), // 73: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 74: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 75: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 76: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 77: fanout.catalog.v1.RateOverride
+	(*v1.GroupValues)(nil),        // 78: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 79: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 80: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 81: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	39,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
-	61,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	61,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	62,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
-	61,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
+	40,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
+	62,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	62,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	63,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
+	62,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
 	12,  // 5: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
 	15,  // 6: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
 	16,  // 7: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
 	28,  // 8: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	63,  // 9: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	64,  // 10: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	56,  // 11: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	65,  // 12: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	66,  // 13: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	67,  // 14: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	63,  // 15: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	64,  // 9: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	65,  // 10: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	57,  // 11: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	66,  // 12: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	67,  // 13: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	68,  // 14: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	64,  // 15: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
 	18,  // 16: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
 	19,  // 17: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
 	23,  // 18: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
 	24,  // 19: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
 	20,  // 20: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	63,  // 21: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	68,  // 22: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	64,  // 21: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	69,  // 22: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	20,  // 23: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	69,  // 24: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
+	70,  // 24: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
 	22,  // 25: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
 	21,  // 26: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
 	21,  // 27: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
-	61,  // 28: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	70,  // 29: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	63,  // 30: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	64,  // 31: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	71,  // 32: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	63,  // 33: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	72,  // 34: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	69,  // 35: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	62,  // 28: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	71,  // 29: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	64,  // 30: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	65,  // 31: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	72,  // 32: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	64,  // 33: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	73,  // 34: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	70,  // 35: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
 	25,  // 36: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
 	26,  // 37: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	62,  // 38: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	63,  // 38: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
 	6,   // 39: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	73,  // 40: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	72,  // 41: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	37,  // 42: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	74,  // 40: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	73,  // 41: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	38,  // 42: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
 	27,  // 43: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	72,  // 44: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	73,  // 44: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
 	29,  // 45: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
 	30,  // 46: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	37,  // 47: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	41,  // 48: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	63,  // 49: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	57,  // 50: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	72,  // 51: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	64,  // 52: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	74,  // 53: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	69,  // 54: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	72,  // 55: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	64,  // 56: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	75,  // 57: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	76,  // 58: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	77,  // 59: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	72,  // 60: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	36,  // 61: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	36,  // 62: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	72,  // 63: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	72,  // 64: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	72,  // 65: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	72,  // 66: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	64,  // 67: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	72,  // 68: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	39,  // 69: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	35,  // 70: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	72,  // 71: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	34,  // 72: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	72,  // 73: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	32,  // 74: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	31,  // 75: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	39,  // 76: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	33,  // 77: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	39,  // 78: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	72,  // 79: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	72,  // 80: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	39,  // 81: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	40,  // 82: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	38,  // 83: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	72,  // 84: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	78,  // 85: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	79,  // 86: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	28,  // 87: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	43,  // 88: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	58,  // 89: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	45,  // 90: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	22,  // 91: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	22,  // 92: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	25,  // 93: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 94: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	43,  // 95: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 96: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	21,  // 97: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 98: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	80,  // 99: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	48,  // 100: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	61,  // 101: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	59,  // 102: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	60,  // 103: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	52,  // 104: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	49,  // 105: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	53,  // 106: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	79,  // 107: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	50,  // 108: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	54,  // 109: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	14,  // 110: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	42,  // 111: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	46,  // 112: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 113: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 114: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 115: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	49,  // 116: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 117: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 118: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 119: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 120: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	44,  // 121: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	47,  // 122: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 123: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 124: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 125: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	50,  // 126: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 127: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 128: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 129: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	120, // [120:130] is the sub-list for method output_type
-	110, // [110:120] is the sub-list for method input_type
-	110, // [110:110] is the sub-list for extension type_name
-	110, // [110:110] is the sub-list for extension extendee
-	0,   // [0:110] is the sub-list for field type_name
+	38,  // 47: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	42,  // 48: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	64,  // 49: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	58,  // 50: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	73,  // 51: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	65,  // 52: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	75,  // 53: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	70,  // 54: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	73,  // 55: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	65,  // 56: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	76,  // 57: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	77,  // 58: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	78,  // 59: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	73,  // 60: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	37,  // 61: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	37,  // 62: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	73,  // 63: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	73,  // 64: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	73,  // 65: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	73,  // 66: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	65,  // 67: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	73,  // 68: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	40,  // 69: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	36,  // 70: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	73,  // 71: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	35,  // 72: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	73,  // 73: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	33,  // 74: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	32,  // 75: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	40,  // 76: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	31,  // 77: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
+	73,  // 78: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	34,  // 79: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	40,  // 80: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	73,  // 81: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	73,  // 82: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	40,  // 83: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	41,  // 84: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	39,  // 85: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	73,  // 86: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	79,  // 87: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	80,  // 88: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	28,  // 89: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	44,  // 90: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	59,  // 91: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	46,  // 92: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	22,  // 93: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	22,  // 94: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	25,  // 95: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 96: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	44,  // 97: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 98: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	21,  // 99: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 100: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	81,  // 101: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	49,  // 102: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	62,  // 103: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	60,  // 104: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	61,  // 105: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	53,  // 106: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	50,  // 107: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	54,  // 108: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	80,  // 109: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	51,  // 110: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	55,  // 111: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	14,  // 112: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	43,  // 113: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	47,  // 114: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 115: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 116: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 117: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	50,  // 118: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 119: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 120: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 121: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 122: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	45,  // 123: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	48,  // 124: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 125: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 126: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 127: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	51,  // 128: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 129: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 130: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 131: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	122, // [122:132] is the sub-list for method output_type
+	112, // [112:122] is the sub-list for method input_type
+	112, // [112:112] is the sub-list for extension type_name
+	112, // [112:112] is the sub-list for extension extendee
+	0,   // [0:112] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -5829,7 +5910,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 		(*AttachResponse_Parents)(nil),
 	}
 	file_fanout_tree_v1_tree_proto_msgTypes[23].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[51].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[52].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -5840,7 +5921,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   61,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
