@@ -1890,7 +1890,12 @@ type WhereResponse struct {
 	// size of the complete image in bytes. 0 if not known.
 	Size int64 `protobuf:"varint,23,opt,name=size,proto3" json:"size,omitempty"`
 	// purged are the digests of the images that the record purges.
-	Purged        []string `protobuf:"bytes,30,rep,name=purged,proto3" json:"purged,omitempty"`
+	Purged []string `protobuf:"bytes,30,rep,name=purged,proto3" json:"purged,omitempty"`
+	// version is the version of digest, such as 2.5.0: the tag from which the image was promoted, or a numbered tag that it
+	// also has. Empty if none is known, or if the ref's own tag is the version.
+	Version string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
+	// held_version is the same for held.
+	HeldVersion   string `protobuf:"bytes,51,opt,name=held_version,json=heldVersion,proto3" json:"held_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2016,6 +2021,20 @@ func (x *WhereResponse) GetPurged() []string {
 	return nil
 }
 
+func (x *WhereResponse) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *WhereResponse) GetHeldVersion() string {
+	if x != nil {
+		return x.HeldVersion
+	}
+	return ""
+}
+
 // SiteRef is the status of one ref at one site.
 type SiteRef struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2062,7 +2081,15 @@ type SiteRef struct {
 	BytesSaved int64 `protobuf:"varint,32,opt,name=bytes_saved,json=bytesSaved,proto3" json:"bytes_saved,omitempty"`
 	// offline means that the site is unreachable, or the group through which it reports. A site from which a new
 	// root has not heard yet is not offline.
-	Offline       bool `protobuf:"varint,40,opt,name=offline,proto3" json:"offline,omitempty"`
+	Offline bool `protobuf:"varint,40,opt,name=offline,proto3" json:"offline,omitempty"`
+	// version is the version of digest, or else of last_digest, as in WhereResponse.
+	Version string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
+	// last_seen is the time of the last report of a site that does not answer.
+	LastSeen *timestamppb.Timestamp `protobuf:"bytes,51,opt,name=last_seen,json=lastSeen,proto3" json:"last_seen,omitempty"`
+	// last_digest is what the tag showed there at last_seen. Empty: the site did not have the tag, unless last_unknown is set.
+	LastDigest string `protobuf:"bytes,52,opt,name=last_digest,json=lastDigest,proto3" json:"last_digest,omitempty"`
+	// last_unknown means that it is not known what the tag showed at last_seen.
+	LastUnknown   bool `protobuf:"varint,53,opt,name=last_unknown,json=lastUnknown,proto3" json:"last_unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2219,6 +2246,34 @@ func (x *SiteRef) GetBytesSaved() int64 {
 func (x *SiteRef) GetOffline() bool {
 	if x != nil {
 		return x.Offline
+	}
+	return false
+}
+
+func (x *SiteRef) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *SiteRef) GetLastSeen() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastSeen
+	}
+	return nil
+}
+
+func (x *SiteRef) GetLastDigest() string {
+	if x != nil {
+		return x.LastDigest
+	}
+	return ""
+}
+
+func (x *SiteRef) GetLastUnknown() bool {
+	if x != nil {
+		return x.LastUnknown
 	}
 	return false
 }
@@ -2526,7 +2581,9 @@ type WhyResponse struct {
 	// unpublished has the same meaning as in WhereResponse.
 	Unpublished []*v1.PendingRef `protobuf:"bytes,20,rep,name=unpublished,proto3" json:"unpublished,omitempty"`
 	// exact_cause has the same meaning as in Trouble.
-	ExactCause    string `protobuf:"bytes,21,opt,name=exact_cause,json=exactCause,proto3" json:"exact_cause,omitempty"`
+	ExactCause string `protobuf:"bytes,21,opt,name=exact_cause,json=exactCause,proto3" json:"exact_cause,omitempty"`
+	// version has the same meaning as in WhereResponse.
+	Version       string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2648,6 +2705,13 @@ func (x *WhyResponse) GetUnpublished() []*v1.PendingRef {
 func (x *WhyResponse) GetExactCause() string {
 	if x != nil {
 		return x.ExactCause
+	}
+	return ""
+}
+
+func (x *WhyResponse) GetVersion() string {
+	if x != nil {
+		return x.Version
 	}
 	return ""
 }
@@ -3800,7 +3864,11 @@ type ImagesResponse struct {
 	// expired means that the registries of headquarters have deleted the tag. Sites that have the image keep it.
 	Expired bool `protobuf:"varint,20,opt,name=expired,proto3" json:"expired,omitempty"`
 	// pinned_until is when the pin ends. Absent: the ref is no pin, or the pin does not end.
-	PinnedUntil   *timestamppb.Timestamp `protobuf:"bytes,30,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
+	PinnedUntil *timestamppb.Timestamp `protobuf:"bytes,30,opt,name=pinned_until,json=pinnedUntil,proto3" json:"pinned_until,omitempty"`
+	// version has the same meaning as in WhereResponse.
+	Version string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
+	// held_version is the same for held.
+	HeldVersion   string `protobuf:"bytes,51,opt,name=held_version,json=heldVersion,proto3" json:"held_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3938,6 +4006,20 @@ func (x *ImagesResponse) GetPinnedUntil() *timestamppb.Timestamp {
 		return x.PinnedUntil
 	}
 	return nil
+}
+
+func (x *ImagesResponse) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *ImagesResponse) GetHeldVersion() string {
+	if x != nil {
+		return x.HeldVersion
+	}
+	return ""
 }
 
 // EventsRequest selects events.
@@ -8905,7 +8987,9 @@ type RolloutsRequest struct {
 	Archived bool `protobuf:"varint,10,opt,name=archived,proto3" json:"archived,omitempty"`
 	// parts accepts an answer in several messages, each with the next part of the list. Without it, there is one message,
 	// which leaves out the oldest archived rollouts if there are too many. It has no effect with watch.
-	Parts         bool `protobuf:"varint,11,opt,name=parts,proto3" json:"parts,omitempty"`
+	Parts bool `protobuf:"varint,11,opt,name=parts,proto3" json:"parts,omitempty"`
+	// regional lets an agent below headquarters answer a request for the list, with RolloutsResponse.regional.
+	Regional      bool `protobuf:"varint,50,opt,name=regional,proto3" json:"regional,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8968,6 +9052,13 @@ func (x *RolloutsRequest) GetParts() bool {
 	return false
 }
 
+func (x *RolloutsRequest) GetRegional() bool {
+	if x != nil {
+		return x.Regional
+	}
+	return false
+}
+
 // RolloutsResponse is the status of the rollouts.
 type RolloutsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -8985,7 +9076,9 @@ type RolloutsResponse struct {
 	WithoutWave []string `protobuf:"bytes,5,rep,name=without_wave,json=withoutWave,proto3" json:"without_wave,omitempty"`
 	// half_way has the IDs of other rollouts to whose images some groups return when this one is rolled back, while others never had
 	// them. Only if the request names one rollout.
-	HalfWay       []string `protobuf:"bytes,6,rep,name=half_way,json=halfWay,proto3" json:"half_way,omitempty"`
+	HalfWay []string `protobuf:"bytes,6,rep,name=half_way,json=halfWay,proto3" json:"half_way,omitempty"`
+	// regional replaces rollouts below headquarters. The rollout whose refs changed last comes first.
+	Regional      []*RegionalRollout `protobuf:"bytes,50,rep,name=regional,proto3" json:"regional,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9062,6 +9155,78 @@ func (x *RolloutsResponse) GetHalfWay() []string {
 	return nil
 }
 
+func (x *RolloutsResponse) GetRegional() []*RegionalRollout {
+	if x != nil {
+		return x.Regional
+	}
+	return nil
+}
+
+// RegionalRollout is what a group below headquarters knows of a rollout, from its records and the reports of its sites.
+type RegionalRollout struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// id is the ID of the rollout.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// refs are those that a group of the region subscribes to.
+	Refs []*RegionalRollout_Ref `protobuf:"bytes,2,rep,name=refs,proto3" json:"refs,omitempty"`
+	// groups has the state of each such group by its path: held (the rollout has not given it the images, or has taken them
+	// back), waiting (it should show them, and a site does not yet), delivered, or superseded (by a later rollout).
+	Groups        map[string]string `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RegionalRollout) Reset() {
+	*x = RegionalRollout{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegionalRollout) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegionalRollout) ProtoMessage() {}
+
+func (x *RegionalRollout) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegionalRollout.ProtoReflect.Descriptor instead.
+func (*RegionalRollout) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+}
+
+func (x *RegionalRollout) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *RegionalRollout) GetRefs() []*RegionalRollout_Ref {
+	if x != nil {
+		return x.Refs
+	}
+	return nil
+}
+
+func (x *RegionalRollout) GetGroups() map[string]string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
 // RolloutSite is the status of one site in a rollout.
 type RolloutSite struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -9077,7 +9242,7 @@ type RolloutSite struct {
 
 func (x *RolloutSite) Reset() {
 	*x = RolloutSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9089,7 +9254,7 @@ func (x *RolloutSite) String() string {
 func (*RolloutSite) ProtoMessage() {}
 
 func (x *RolloutSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[102]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9102,7 +9267,7 @@ func (x *RolloutSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutSite.ProtoReflect.Descriptor instead.
 func (*RolloutSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *RolloutSite) GetSite() string {
@@ -9146,7 +9311,7 @@ type SteerRolloutRequest struct {
 
 func (x *SteerRolloutRequest) Reset() {
 	*x = SteerRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9158,7 +9323,7 @@ func (x *SteerRolloutRequest) String() string {
 func (*SteerRolloutRequest) ProtoMessage() {}
 
 func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[103]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9171,7 +9336,7 @@ func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutRequest.ProtoReflect.Descriptor instead.
 func (*SteerRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{103}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *SteerRolloutRequest) GetId() string {
@@ -9222,7 +9387,7 @@ type SteerRolloutResponse struct {
 
 func (x *SteerRolloutResponse) Reset() {
 	*x = SteerRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9234,7 +9399,7 @@ func (x *SteerRolloutResponse) String() string {
 func (*SteerRolloutResponse) ProtoMessage() {}
 
 func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[104]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9247,7 +9412,7 @@ func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutResponse.ProtoReflect.Descriptor instead.
 func (*SteerRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{104}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *SteerRolloutResponse) GetRollout() *v11.Rollout {
@@ -9273,7 +9438,7 @@ type PoliciesRequest struct {
 
 func (x *PoliciesRequest) Reset() {
 	*x = PoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9285,7 +9450,7 @@ func (x *PoliciesRequest) String() string {
 func (*PoliciesRequest) ProtoMessage() {}
 
 func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[105]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9298,7 +9463,7 @@ func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesRequest.ProtoReflect.Descriptor instead.
 func (*PoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{105}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
 }
 
 // PoliciesResponse lists the delivery policies.
@@ -9312,7 +9477,7 @@ type PoliciesResponse struct {
 
 func (x *PoliciesResponse) Reset() {
 	*x = PoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9324,7 +9489,7 @@ func (x *PoliciesResponse) String() string {
 func (*PoliciesResponse) ProtoMessage() {}
 
 func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9337,7 +9502,7 @@ func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesResponse.ProtoReflect.Descriptor instead.
 func (*PoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *PoliciesResponse) GetPolicies() []*v11.Policy {
@@ -9364,7 +9529,7 @@ type SetPoliciesRequest struct {
 
 func (x *SetPoliciesRequest) Reset() {
 	*x = SetPoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9376,7 +9541,7 @@ func (x *SetPoliciesRequest) String() string {
 func (*SetPoliciesRequest) ProtoMessage() {}
 
 func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9389,7 +9554,7 @@ func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*SetPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *SetPoliciesRequest) GetPolicies() []*v11.Policy {
@@ -9428,7 +9593,7 @@ type SetPoliciesResponse struct {
 
 func (x *SetPoliciesResponse) Reset() {
 	*x = SetPoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9440,7 +9605,7 @@ func (x *SetPoliciesResponse) String() string {
 func (*SetPoliciesResponse) ProtoMessage() {}
 
 func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9453,7 +9618,7 @@ func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*SetPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *SetPoliciesResponse) GetPolicies() []*v11.Policy {
@@ -9486,7 +9651,7 @@ type PlansRequest struct {
 
 func (x *PlansRequest) Reset() {
 	*x = PlansRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9498,7 +9663,7 @@ func (x *PlansRequest) String() string {
 func (*PlansRequest) ProtoMessage() {}
 
 func (x *PlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9511,7 +9676,7 @@ func (x *PlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansRequest.ProtoReflect.Descriptor instead.
 func (*PlansRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 // PlansResponse lists the plans that headquarters keeps.
@@ -9525,7 +9690,7 @@ type PlansResponse struct {
 
 func (x *PlansResponse) Reset() {
 	*x = PlansResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9537,7 +9702,7 @@ func (x *PlansResponse) String() string {
 func (*PlansResponse) ProtoMessage() {}
 
 func (x *PlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9550,7 +9715,7 @@ func (x *PlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansResponse.ProtoReflect.Descriptor instead.
 func (*PlansResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *PlansResponse) GetPlans() []*v11.StoredPlan {
@@ -9575,7 +9740,7 @@ type SetPlanRequest struct {
 
 func (x *SetPlanRequest) Reset() {
 	*x = SetPlanRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9587,7 +9752,7 @@ func (x *SetPlanRequest) String() string {
 func (*SetPlanRequest) ProtoMessage() {}
 
 func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9600,7 +9765,7 @@ func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *SetPlanRequest) GetFile() []byte {
@@ -9641,7 +9806,7 @@ type SetPlanResponse struct {
 
 func (x *SetPlanResponse) Reset() {
 	*x = SetPlanResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9653,7 +9818,7 @@ func (x *SetPlanResponse) String() string {
 func (*SetPlanResponse) ProtoMessage() {}
 
 func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9666,7 +9831,7 @@ func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanResponse.ProtoReflect.Descriptor instead.
 func (*SetPlanResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *SetPlanResponse) GetPlans() []*v11.StoredPlan {
@@ -9706,7 +9871,7 @@ type AccessRequest struct {
 
 func (x *AccessRequest) Reset() {
 	*x = AccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9718,7 +9883,7 @@ func (x *AccessRequest) String() string {
 func (*AccessRequest) ProtoMessage() {}
 
 func (x *AccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9731,7 +9896,7 @@ func (x *AccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRequest.ProtoReflect.Descriptor instead.
 func (*AccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 // AccessResponse describes who may do what.
@@ -9747,7 +9912,7 @@ type AccessResponse struct {
 
 func (x *AccessResponse) Reset() {
 	*x = AccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9759,7 +9924,7 @@ func (x *AccessResponse) String() string {
 func (*AccessResponse) ProtoMessage() {}
 
 func (x *AccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9772,7 +9937,7 @@ func (x *AccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessResponse.ProtoReflect.Descriptor instead.
 func (*AccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *AccessResponse) GetAccess() *v11.Access {
@@ -9802,7 +9967,7 @@ type LoginRequired struct {
 
 func (x *LoginRequired) Reset() {
 	*x = LoginRequired{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9814,7 +9979,7 @@ func (x *LoginRequired) String() string {
 func (*LoginRequired) ProtoMessage() {}
 
 func (x *LoginRequired) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9827,7 +9992,7 @@ func (x *LoginRequired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequired.ProtoReflect.Descriptor instead.
 func (*LoginRequired) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *LoginRequired) GetIssuer() string {
@@ -9858,7 +10023,7 @@ type SetAccessRequest struct {
 
 func (x *SetAccessRequest) Reset() {
 	*x = SetAccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9870,7 +10035,7 @@ func (x *SetAccessRequest) String() string {
 func (*SetAccessRequest) ProtoMessage() {}
 
 func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9883,7 +10048,7 @@ func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *SetAccessRequest) GetAccess() *v11.Access {
@@ -9915,7 +10080,7 @@ type SetAccessResponse struct {
 
 func (x *SetAccessResponse) Reset() {
 	*x = SetAccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9927,7 +10092,7 @@ func (x *SetAccessResponse) String() string {
 func (*SetAccessResponse) ProtoMessage() {}
 
 func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9940,7 +10105,7 @@ func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SetAccessResponse) GetAccess() *v11.Access {
@@ -9981,7 +10146,7 @@ type CallsRequest struct {
 
 func (x *CallsRequest) Reset() {
 	*x = CallsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9993,7 +10158,7 @@ func (x *CallsRequest) String() string {
 func (*CallsRequest) ProtoMessage() {}
 
 func (x *CallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10006,7 +10171,7 @@ func (x *CallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsRequest.ProtoReflect.Descriptor instead.
 func (*CallsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *CallsRequest) GetSince() *timestamppb.Timestamp {
@@ -10067,7 +10232,7 @@ type CallsResponse struct {
 
 func (x *CallsResponse) Reset() {
 	*x = CallsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10079,7 +10244,7 @@ func (x *CallsResponse) String() string {
 func (*CallsResponse) ProtoMessage() {}
 
 func (x *CallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10092,7 +10257,7 @@ func (x *CallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsResponse.ProtoReflect.Descriptor instead.
 func (*CallsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *CallsResponse) GetTime() *timestamppb.Timestamp {
@@ -10184,7 +10349,7 @@ type SetFreezeRequest struct {
 
 func (x *SetFreezeRequest) Reset() {
 	*x = SetFreezeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10196,7 +10361,7 @@ func (x *SetFreezeRequest) String() string {
 func (*SetFreezeRequest) ProtoMessage() {}
 
 func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10209,7 +10374,7 @@ func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeRequest.ProtoReflect.Descriptor instead.
 func (*SetFreezeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *SetFreezeRequest) GetGroup() string {
@@ -10262,7 +10427,7 @@ type SetFreezeResponse struct {
 
 func (x *SetFreezeResponse) Reset() {
 	*x = SetFreezeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10274,7 +10439,7 @@ func (x *SetFreezeResponse) String() string {
 func (*SetFreezeResponse) ProtoMessage() {}
 
 func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10287,7 +10452,7 @@ func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *SetFreezeResponse) GetFreeze() *v11.Freeze {
@@ -10328,7 +10493,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10340,7 +10505,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10353,7 +10518,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *RevokeRequest) GetSite() string {
@@ -10395,7 +10560,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10407,7 +10572,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10420,7 +10585,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *RevokeResponse) GetId() string {
@@ -10447,7 +10612,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10459,7 +10624,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10472,7 +10637,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *TakeOverRequest) GetRule() string {
@@ -10512,7 +10677,7 @@ type TakeOverResponse struct {
 
 func (x *TakeOverResponse) Reset() {
 	*x = TakeOverResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10524,7 +10689,7 @@ func (x *TakeOverResponse) String() string {
 func (*TakeOverResponse) ProtoMessage() {}
 
 func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10537,7 +10702,7 @@ func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
 func (*TakeOverResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 // CreateTokenRequest describes a site that may join.
@@ -10563,7 +10728,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10575,7 +10740,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10588,7 +10753,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *CreateTokenRequest) GetGroup() string {
@@ -10657,7 +10822,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10669,7 +10834,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10682,7 +10847,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *CreateTokenResponse) GetToken() *v11.JoinToken {
@@ -10722,7 +10887,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10734,7 +10899,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10747,7 +10912,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 // TokensResponse lists tokens.
@@ -10761,7 +10926,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10773,7 +10938,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10786,7 +10951,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *TokensResponse) GetTokens() []*v11.JoinToken {
@@ -10809,7 +10974,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10821,7 +10986,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10834,7 +10999,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *DeleteTokenRequest) GetKey() []byte {
@@ -10860,7 +11025,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10872,7 +11037,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10885,7 +11050,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 // BudgetsRequest has no fields.
@@ -10897,7 +11062,7 @@ type BudgetsRequest struct {
 
 func (x *BudgetsRequest) Reset() {
 	*x = BudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10909,7 +11074,7 @@ func (x *BudgetsRequest) String() string {
 func (*BudgetsRequest) ProtoMessage() {}
 
 func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10922,7 +11087,7 @@ func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsRequest.ProtoReflect.Descriptor instead.
 func (*BudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 // BudgetsResponse lists the budgets.
@@ -10936,7 +11101,7 @@ type BudgetsResponse struct {
 
 func (x *BudgetsResponse) Reset() {
 	*x = BudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10948,7 +11113,7 @@ func (x *BudgetsResponse) String() string {
 func (*BudgetsResponse) ProtoMessage() {}
 
 func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10961,7 +11126,7 @@ func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsResponse.ProtoReflect.Descriptor instead.
 func (*BudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
@@ -11003,7 +11168,7 @@ type ApplySettingsRequest struct {
 
 func (x *ApplySettingsRequest) Reset() {
 	*x = ApplySettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11015,7 +11180,7 @@ func (x *ApplySettingsRequest) String() string {
 func (*ApplySettingsRequest) ProtoMessage() {}
 
 func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11028,7 +11193,7 @@ func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsRequest.ProtoReflect.Descriptor instead.
 func (*ApplySettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *ApplySettingsRequest) GetBudgets() []*v11.Budget {
@@ -11123,7 +11288,7 @@ type PlanDocument struct {
 
 func (x *PlanDocument) Reset() {
 	*x = PlanDocument{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11135,7 +11300,7 @@ func (x *PlanDocument) String() string {
 func (*PlanDocument) ProtoMessage() {}
 
 func (x *PlanDocument) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11148,7 +11313,7 @@ func (x *PlanDocument) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanDocument.ProtoReflect.Descriptor instead.
 func (*PlanDocument) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *PlanDocument) GetName() string {
@@ -11193,7 +11358,7 @@ type ApplySettingsResponse struct {
 
 func (x *ApplySettingsResponse) Reset() {
 	*x = ApplySettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11205,7 +11370,7 @@ func (x *ApplySettingsResponse) String() string {
 func (*ApplySettingsResponse) ProtoMessage() {}
 
 func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11218,7 +11383,7 @@ func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsResponse.ProtoReflect.Descriptor instead.
 func (*ApplySettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *ApplySettingsResponse) GetChanges() []*SettingChange {
@@ -11284,7 +11449,7 @@ type SettingChange struct {
 
 func (x *SettingChange) Reset() {
 	*x = SettingChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11296,7 +11461,7 @@ func (x *SettingChange) String() string {
 func (*SettingChange) ProtoMessage() {}
 
 func (x *SettingChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11309,7 +11474,7 @@ func (x *SettingChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingChange.ProtoReflect.Descriptor instead.
 func (*SettingChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *SettingChange) GetKind() string {
@@ -11373,7 +11538,7 @@ type CheckSettingsRequest struct {
 
 func (x *CheckSettingsRequest) Reset() {
 	*x = CheckSettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11385,7 +11550,7 @@ func (x *CheckSettingsRequest) String() string {
 func (*CheckSettingsRequest) ProtoMessage() {}
 
 func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11398,7 +11563,7 @@ func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsRequest.ProtoReflect.Descriptor instead.
 func (*CheckSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *CheckSettingsRequest) GetBudgets() *SetBudgetsRequest {
@@ -11449,7 +11614,7 @@ type CheckSettingsResponse struct {
 
 func (x *CheckSettingsResponse) Reset() {
 	*x = CheckSettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11461,7 +11626,7 @@ func (x *CheckSettingsResponse) String() string {
 func (*CheckSettingsResponse) ProtoMessage() {}
 
 func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11474,7 +11639,7 @@ func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsResponse.ProtoReflect.Descriptor instead.
 func (*CheckSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *CheckSettingsResponse) GetWarnings() []string {
@@ -11512,7 +11677,7 @@ type GroupEffect struct {
 
 func (x *GroupEffect) Reset() {
 	*x = GroupEffect{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11524,7 +11689,7 @@ func (x *GroupEffect) String() string {
 func (*GroupEffect) ProtoMessage() {}
 
 func (x *GroupEffect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11537,7 +11702,7 @@ func (x *GroupEffect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupEffect.ProtoReflect.Descriptor instead.
 func (*GroupEffect) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *GroupEffect) GetGroups() []string {
@@ -11591,7 +11756,7 @@ type GroupConfigsRequest struct {
 
 func (x *GroupConfigsRequest) Reset() {
 	*x = GroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11603,7 +11768,7 @@ func (x *GroupConfigsRequest) String() string {
 func (*GroupConfigsRequest) ProtoMessage() {}
 
 func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11616,7 +11781,7 @@ func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*GroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 // GroupConfigsResponse has the agent's copy of the settings of groups.
@@ -11630,7 +11795,7 @@ type GroupConfigsResponse struct {
 
 func (x *GroupConfigsResponse) Reset() {
 	*x = GroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11642,7 +11807,7 @@ func (x *GroupConfigsResponse) String() string {
 func (*GroupConfigsResponse) ProtoMessage() {}
 
 func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11655,7 +11820,7 @@ func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*GroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *GroupConfigsResponse) GetConfigs() *v11.GroupConfigs {
@@ -11676,7 +11841,7 @@ type SetGroupConfigsRequest struct {
 
 func (x *SetGroupConfigsRequest) Reset() {
 	*x = SetGroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11688,7 +11853,7 @@ func (x *SetGroupConfigsRequest) String() string {
 func (*SetGroupConfigsRequest) ProtoMessage() {}
 
 func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11701,7 +11866,7 @@ func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *SetGroupConfigsRequest) GetConfigs() *v11.GroupConfigs {
@@ -11722,7 +11887,7 @@ type SetGroupConfigsResponse struct {
 
 func (x *SetGroupConfigsResponse) Reset() {
 	*x = SetGroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11734,7 +11899,7 @@ func (x *SetGroupConfigsResponse) String() string {
 func (*SetGroupConfigsResponse) ProtoMessage() {}
 
 func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11747,7 +11912,7 @@ func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *SetGroupConfigsResponse) GetRemovedProtections() []string {
@@ -11774,7 +11939,7 @@ type GroupValue struct {
 
 func (x *GroupValue) Reset() {
 	*x = GroupValue{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11786,7 +11951,7 @@ func (x *GroupValue) String() string {
 func (*GroupValue) ProtoMessage() {}
 
 func (x *GroupValue) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11799,7 +11964,7 @@ func (x *GroupValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupValue.ProtoReflect.Descriptor instead.
 func (*GroupValue) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *GroupValue) GetKey() string {
@@ -11845,7 +12010,7 @@ type SetBudgetsRequest struct {
 
 func (x *SetBudgetsRequest) Reset() {
 	*x = SetBudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11857,7 +12022,7 @@ func (x *SetBudgetsRequest) String() string {
 func (*SetBudgetsRequest) ProtoMessage() {}
 
 func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11870,7 +12035,7 @@ func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
 func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
@@ -11909,7 +12074,7 @@ type SetBudgetsResponse struct {
 
 func (x *SetBudgetsResponse) Reset() {
 	*x = SetBudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11921,7 +12086,7 @@ func (x *SetBudgetsResponse) String() string {
 func (*SetBudgetsResponse) ProtoMessage() {}
 
 func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11934,7 +12099,7 @@ func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
 func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
@@ -11971,7 +12136,7 @@ type OverrideRateRequest struct {
 
 func (x *OverrideRateRequest) Reset() {
 	*x = OverrideRateRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11983,7 +12148,7 @@ func (x *OverrideRateRequest) String() string {
 func (*OverrideRateRequest) ProtoMessage() {}
 
 func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11996,7 +12161,7 @@ func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
 func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *OverrideRateRequest) GetGroup() string {
@@ -12026,7 +12191,7 @@ type OverrideRateResponse struct {
 
 func (x *OverrideRateResponse) Reset() {
 	*x = OverrideRateResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12038,7 +12203,7 @@ func (x *OverrideRateResponse) String() string {
 func (*OverrideRateResponse) ProtoMessage() {}
 
 func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12051,7 +12216,7 @@ func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
 func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *OverrideRateResponse) GetGroup() string {
@@ -12083,7 +12248,7 @@ type LinksRequest struct {
 
 func (x *LinksRequest) Reset() {
 	*x = LinksRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12095,7 +12260,7 @@ func (x *LinksRequest) String() string {
 func (*LinksRequest) ProtoMessage() {}
 
 func (x *LinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12108,7 +12273,7 @@ func (x *LinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
 func (*LinksRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *LinksRequest) GetGroup() string {
@@ -12147,7 +12312,7 @@ type LinksResponse struct {
 
 func (x *LinksResponse) Reset() {
 	*x = LinksResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12159,7 +12324,7 @@ func (x *LinksResponse) String() string {
 func (*LinksResponse) ProtoMessage() {}
 
 func (x *LinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12172,7 +12337,7 @@ func (x *LinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
 func (*LinksResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
@@ -12239,7 +12404,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12251,7 +12416,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12264,7 +12429,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *Link) GetGroup() string {
@@ -12409,7 +12574,7 @@ type LinkBudget struct {
 
 func (x *LinkBudget) Reset() {
 	*x = LinkBudget{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12421,7 +12586,7 @@ func (x *LinkBudget) String() string {
 func (*LinkBudget) ProtoMessage() {}
 
 func (x *LinkBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12434,7 +12599,7 @@ func (x *LinkBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
 func (*LinkBudget) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *LinkBudget) GetName() string {
@@ -12503,7 +12668,7 @@ type LinkBacklog struct {
 
 func (x *LinkBacklog) Reset() {
 	*x = LinkBacklog{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12515,7 +12680,7 @@ func (x *LinkBacklog) String() string {
 func (*LinkBacklog) ProtoMessage() {}
 
 func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12528,7 +12693,7 @@ func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
 func (*LinkBacklog) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *LinkBacklog) GetPriority() v12.Priority {
@@ -12574,7 +12739,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12586,7 +12751,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12599,7 +12764,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *LinkSample) GetStart() *timestamppb.Timestamp {
@@ -12642,7 +12807,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12654,7 +12819,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12705,6 +12870,70 @@ func (x *VersionChange_Now) GetTag() string {
 	return ""
 }
 
+// Ref is a ref that the rollout changes.
+type RegionalRollout_Ref struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ref has the form REPOSITORY:TAG.
+	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
+	// digest is the image that the rollout brings.
+	Digest string `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	// version has the same meaning as in WhereResponse.
+	Version       string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RegionalRollout_Ref) Reset() {
+	*x = RegionalRollout_Ref{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RegionalRollout_Ref) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RegionalRollout_Ref) ProtoMessage() {}
+
+func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RegionalRollout_Ref.ProtoReflect.Descriptor instead.
+func (*RegionalRollout_Ref) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{102, 0}
+}
+
+func (x *RegionalRollout_Ref) GetRef() string {
+	if x != nil {
+		return x.Ref
+	}
+	return ""
+}
+
+func (x *RegionalRollout_Ref) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *RegionalRollout_Ref) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
 // Shorter describes refs whose policies limit how long they can be frozen.
 type SetFreezeResponse_Shorter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -12720,7 +12949,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12732,7 +12961,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12745,7 +12974,7 @@ func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse_Shorter.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse_Shorter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122, 0}
 }
 
 func (x *SetFreezeResponse_Shorter) GetUntil() *timestamppb.Timestamp {
@@ -12941,7 +13170,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
 	"\breported\x18\x03 \x01(\bR\breported\x12\x14\n" +
-	"\x05group\x18\x04 \x01(\tR\x05group\"\xcc\x03\n" +
+	"\x05group\x18\x04 \x01(\tR\x05group\"\x89\x04\n" +
 	"\rWhereResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x16\n" +
@@ -12955,7 +13184,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05notes\x18\x15 \x03(\tR\x05notes\x126\n" +
 	"\x06unread\x18\x16 \x03(\v2\x1e.fanout.tree.v1.UnreadRegistryR\x06unread\x12\x12\n" +
 	"\x04size\x18\x17 \x01(\x03R\x04size\x12\x16\n" +
-	"\x06purged\x18\x1e \x03(\tR\x06purged\"\xb9\x04\n" +
+	"\x06purged\x18\x1e \x03(\tR\x06purged\x12\x18\n" +
+	"\aversion\x182 \x01(\tR\aversion\x12!\n" +
+	"\fheld_version\x183 \x01(\tR\vheldVersion\"\xd0\x05\n" +
 	"\aSiteRef\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x14\n" +
@@ -12977,7 +13208,12 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x0ebytes_received\x18\x1f \x01(\x03R\rbytesReceived\x12\x1f\n" +
 	"\vbytes_saved\x18  \x01(\x03R\n" +
 	"bytesSaved\x12\x18\n" +
-	"\aoffline\x18( \x01(\bR\aoffline\"L\n" +
+	"\aoffline\x18( \x01(\bR\aoffline\x12\x18\n" +
+	"\aversion\x182 \x01(\tR\aversion\x127\n" +
+	"\tlast_seen\x183 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\x12\x1f\n" +
+	"\vlast_digest\x184 \x01(\tR\n" +
+	"lastDigest\x12!\n" +
+	"\flast_unknown\x185 \x01(\bR\vlastUnknown\"L\n" +
 	"\x0ePendingRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x10\n" +
@@ -12997,7 +13233,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"WhyRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x12\n" +
-	"\x04here\x18\x03 \x01(\bR\x04here\"\x92\x03\n" +
+	"\x04here\x18\x03 \x01(\bR\x04here\"\xac\x03\n" +
 	"\vWhyResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x16\n" +
@@ -13013,7 +13249,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05notes\x18\v \x03(\tR\x05notes\x12<\n" +
 	"\vunpublished\x18\x14 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\vunpublished\x12\x1f\n" +
 	"\vexact_cause\x18\x15 \x01(\tR\n" +
-	"exactCause\"\xff\x06\n" +
+	"exactCause\x12\x18\n" +
+	"\aversion\x182 \x01(\tR\aversion\"\xff\x06\n" +
 	"\x06WhyHop\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04root\x18\x02 \x01(\tR\x04root\x12\x16\n" +
@@ -13119,7 +13356,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x14\n" +
 	"\x05local\x18\x03 \x01(\bR\x05local\x12\x1a\n" +
 	"\bcontains\x18\x04 \x01(\tR\bcontains\x12\x16\n" +
-	"\x06newest\x18\x05 \x01(\rR\x06newest\"\xdc\x03\n" +
+	"\x06newest\x18\x05 \x01(\rR\x06newest\"\x99\x04\n" +
 	"\x0eImagesResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1d\n" +
@@ -13137,7 +13374,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05sites\x18\f \x01(\rR\x05sites\x12\x12\n" +
 	"\x04held\x18\r \x01(\tR\x04held\x12\x18\n" +
 	"\aexpired\x18\x14 \x01(\bR\aexpired\x12=\n" +
-	"\fpinned_until\x18\x1e \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\"K\n" +
+	"\fpinned_until\x18\x1e \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\x12\x18\n" +
+	"\aversion\x182 \x01(\tR\aversion\x12!\n" +
+	"\fheld_version\x183 \x01(\tR\vheldVersion\"K\n" +
 	"\rEventsRequest\x12\x16\n" +
 	"\x06follow\x18\x01 \x01(\bR\x06follow\x12\x0e\n" +
 	"\x02of\x18\x02 \x01(\tR\x02of\x12\x12\n" +
@@ -13508,21 +13747,34 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04rate\x18\x04 \x01(\x03R\x04rate\x12#\n" +
 	"\rmixed_seconds\x18\n" +
 	" \x01(\x01R\fmixedSeconds\x12'\n" +
-	"\x0fexpected_saving\x18\v \x01(\x03R\x0eexpectedSaving\"i\n" +
+	"\x0fexpected_saving\x18\v \x01(\x03R\x0eexpectedSaving\"\x85\x01\n" +
 	"\x0fRolloutsRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
 	"\barchived\x18\n" +
 	" \x01(\bR\barchived\x12\x14\n" +
-	"\x05parts\x18\v \x01(\bR\x05parts\"\xef\x02\n" +
+	"\x05parts\x18\v \x01(\bR\x05parts\x12\x1a\n" +
+	"\bregional\x182 \x01(\bR\bregional\"\xad\x03\n" +
 	"\x10RolloutsResponse\x126\n" +
 	"\brollouts\x18\x01 \x03(\v2\x1a.fanout.catalog.v1.RolloutR\brollouts\x12/\n" +
 	"\x05as_of\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04asOf\x122\n" +
 	"\x05sites\x18\x03 \x03(\v2\x1c.fanout.admin.v1.RolloutSiteR\x05sites\x12E\n" +
 	"\x06shared\x18\x04 \x03(\v2-.fanout.admin.v1.RolloutsResponse.SharedEntryR\x06shared\x12!\n" +
 	"\fwithout_wave\x18\x05 \x03(\tR\vwithoutWave\x12\x19\n" +
-	"\bhalf_way\x18\x06 \x03(\tR\ahalfWay\x1a9\n" +
+	"\bhalf_way\x18\x06 \x03(\tR\ahalfWay\x12<\n" +
+	"\bregional\x182 \x03(\v2 .fanout.admin.v1.RegionalRolloutR\bregional\x1a9\n" +
 	"\vSharedEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa7\x02\n" +
+	"\x0fRegionalRollout\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x128\n" +
+	"\x04refs\x18\x02 \x03(\v2$.fanout.admin.v1.RegionalRollout.RefR\x04refs\x12D\n" +
+	"\x06groups\x18\x03 \x03(\v2,.fanout.admin.v1.RegionalRollout.GroupsEntryR\x06groups\x1aI\n" +
+	"\x03Ref\x12\x10\n" +
+	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\tR\aversion\x1a9\n" +
+	"\vGroupsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"e\n" +
 	"\vRolloutSite\x12\x12\n" +
@@ -13846,7 +14098,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 161)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 164)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*ProbeRegistryRequest)(nil),      // 0: fanout.admin.v1.ProbeRegistryRequest
 	(*ProbeRegistryResponse)(nil),     // 1: fanout.admin.v1.ProbeRegistryResponse
@@ -13950,402 +14202,409 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*ReadyResponse)(nil),             // 99: fanout.admin.v1.ReadyResponse
 	(*RolloutsRequest)(nil),           // 100: fanout.admin.v1.RolloutsRequest
 	(*RolloutsResponse)(nil),          // 101: fanout.admin.v1.RolloutsResponse
-	(*RolloutSite)(nil),               // 102: fanout.admin.v1.RolloutSite
-	(*SteerRolloutRequest)(nil),       // 103: fanout.admin.v1.SteerRolloutRequest
-	(*SteerRolloutResponse)(nil),      // 104: fanout.admin.v1.SteerRolloutResponse
-	(*PoliciesRequest)(nil),           // 105: fanout.admin.v1.PoliciesRequest
-	(*PoliciesResponse)(nil),          // 106: fanout.admin.v1.PoliciesResponse
-	(*SetPoliciesRequest)(nil),        // 107: fanout.admin.v1.SetPoliciesRequest
-	(*SetPoliciesResponse)(nil),       // 108: fanout.admin.v1.SetPoliciesResponse
-	(*PlansRequest)(nil),              // 109: fanout.admin.v1.PlansRequest
-	(*PlansResponse)(nil),             // 110: fanout.admin.v1.PlansResponse
-	(*SetPlanRequest)(nil),            // 111: fanout.admin.v1.SetPlanRequest
-	(*SetPlanResponse)(nil),           // 112: fanout.admin.v1.SetPlanResponse
-	(*AccessRequest)(nil),             // 113: fanout.admin.v1.AccessRequest
-	(*AccessResponse)(nil),            // 114: fanout.admin.v1.AccessResponse
-	(*LoginRequired)(nil),             // 115: fanout.admin.v1.LoginRequired
-	(*SetAccessRequest)(nil),          // 116: fanout.admin.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),         // 117: fanout.admin.v1.SetAccessResponse
-	(*CallsRequest)(nil),              // 118: fanout.admin.v1.CallsRequest
-	(*CallsResponse)(nil),             // 119: fanout.admin.v1.CallsResponse
-	(*SetFreezeRequest)(nil),          // 120: fanout.admin.v1.SetFreezeRequest
-	(*SetFreezeResponse)(nil),         // 121: fanout.admin.v1.SetFreezeResponse
-	(*RevokeRequest)(nil),             // 122: fanout.admin.v1.RevokeRequest
-	(*RevokeResponse)(nil),            // 123: fanout.admin.v1.RevokeResponse
-	(*TakeOverRequest)(nil),           // 124: fanout.admin.v1.TakeOverRequest
-	(*TakeOverResponse)(nil),          // 125: fanout.admin.v1.TakeOverResponse
-	(*CreateTokenRequest)(nil),        // 126: fanout.admin.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),       // 127: fanout.admin.v1.CreateTokenResponse
-	(*TokensRequest)(nil),             // 128: fanout.admin.v1.TokensRequest
-	(*TokensResponse)(nil),            // 129: fanout.admin.v1.TokensResponse
-	(*DeleteTokenRequest)(nil),        // 130: fanout.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),       // 131: fanout.admin.v1.DeleteTokenResponse
-	(*BudgetsRequest)(nil),            // 132: fanout.admin.v1.BudgetsRequest
-	(*BudgetsResponse)(nil),           // 133: fanout.admin.v1.BudgetsResponse
-	(*ApplySettingsRequest)(nil),      // 134: fanout.admin.v1.ApplySettingsRequest
-	(*PlanDocument)(nil),              // 135: fanout.admin.v1.PlanDocument
-	(*ApplySettingsResponse)(nil),     // 136: fanout.admin.v1.ApplySettingsResponse
-	(*SettingChange)(nil),             // 137: fanout.admin.v1.SettingChange
-	(*CheckSettingsRequest)(nil),      // 138: fanout.admin.v1.CheckSettingsRequest
-	(*CheckSettingsResponse)(nil),     // 139: fanout.admin.v1.CheckSettingsResponse
-	(*GroupEffect)(nil),               // 140: fanout.admin.v1.GroupEffect
-	(*GroupConfigsRequest)(nil),       // 141: fanout.admin.v1.GroupConfigsRequest
-	(*GroupConfigsResponse)(nil),      // 142: fanout.admin.v1.GroupConfigsResponse
-	(*SetGroupConfigsRequest)(nil),    // 143: fanout.admin.v1.SetGroupConfigsRequest
-	(*SetGroupConfigsResponse)(nil),   // 144: fanout.admin.v1.SetGroupConfigsResponse
-	(*GroupValue)(nil),                // 145: fanout.admin.v1.GroupValue
-	(*SetBudgetsRequest)(nil),         // 146: fanout.admin.v1.SetBudgetsRequest
-	(*SetBudgetsResponse)(nil),        // 147: fanout.admin.v1.SetBudgetsResponse
-	(*OverrideRateRequest)(nil),       // 148: fanout.admin.v1.OverrideRateRequest
-	(*OverrideRateResponse)(nil),      // 149: fanout.admin.v1.OverrideRateResponse
-	(*LinksRequest)(nil),              // 150: fanout.admin.v1.LinksRequest
-	(*LinksResponse)(nil),             // 151: fanout.admin.v1.LinksResponse
-	(*Link)(nil),                      // 152: fanout.admin.v1.Link
-	(*LinkBudget)(nil),                // 153: fanout.admin.v1.LinkBudget
-	(*LinkBacklog)(nil),               // 154: fanout.admin.v1.LinkBacklog
-	(*LinkSample)(nil),                // 155: fanout.admin.v1.LinkSample
-	nil,                               // 156: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                               // 157: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),         // 158: fanout.admin.v1.VersionChange.Now
-	nil,                               // 159: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*SetFreezeResponse_Shorter)(nil), // 160: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*v1.Trouble)(nil),                // 161: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),       // 162: google.protobuf.Duration
-	(*v11.Descriptor)(nil),            // 163: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 164: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                 // 165: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),             // 166: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),         // 167: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                // 168: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                   // 169: fanout.tree.v1.Disk
-	(*v1.Shadow)(nil),                 // 170: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),           // 171: fanout.tree.v1.RegistryName
-	(*v1.Expiry)(nil),                 // 172: fanout.tree.v1.Expiry
-	(*v1.BlobProgress)(nil),           // 173: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 174: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 175: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 176: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 177: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 178: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 179: fanout.catalog.v1.KeepRule
-	(*v11.Partial)(nil),               // 180: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 181: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 182: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 183: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 184: fanout.catalog.v1.FreezeException
-	(*v11.JoinToken)(nil),             // 185: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 186: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),           // 187: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),          // 188: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 189: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 190: fanout.transfer.v1.Priority
+	(*RegionalRollout)(nil),           // 102: fanout.admin.v1.RegionalRollout
+	(*RolloutSite)(nil),               // 103: fanout.admin.v1.RolloutSite
+	(*SteerRolloutRequest)(nil),       // 104: fanout.admin.v1.SteerRolloutRequest
+	(*SteerRolloutResponse)(nil),      // 105: fanout.admin.v1.SteerRolloutResponse
+	(*PoliciesRequest)(nil),           // 106: fanout.admin.v1.PoliciesRequest
+	(*PoliciesResponse)(nil),          // 107: fanout.admin.v1.PoliciesResponse
+	(*SetPoliciesRequest)(nil),        // 108: fanout.admin.v1.SetPoliciesRequest
+	(*SetPoliciesResponse)(nil),       // 109: fanout.admin.v1.SetPoliciesResponse
+	(*PlansRequest)(nil),              // 110: fanout.admin.v1.PlansRequest
+	(*PlansResponse)(nil),             // 111: fanout.admin.v1.PlansResponse
+	(*SetPlanRequest)(nil),            // 112: fanout.admin.v1.SetPlanRequest
+	(*SetPlanResponse)(nil),           // 113: fanout.admin.v1.SetPlanResponse
+	(*AccessRequest)(nil),             // 114: fanout.admin.v1.AccessRequest
+	(*AccessResponse)(nil),            // 115: fanout.admin.v1.AccessResponse
+	(*LoginRequired)(nil),             // 116: fanout.admin.v1.LoginRequired
+	(*SetAccessRequest)(nil),          // 117: fanout.admin.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),         // 118: fanout.admin.v1.SetAccessResponse
+	(*CallsRequest)(nil),              // 119: fanout.admin.v1.CallsRequest
+	(*CallsResponse)(nil),             // 120: fanout.admin.v1.CallsResponse
+	(*SetFreezeRequest)(nil),          // 121: fanout.admin.v1.SetFreezeRequest
+	(*SetFreezeResponse)(nil),         // 122: fanout.admin.v1.SetFreezeResponse
+	(*RevokeRequest)(nil),             // 123: fanout.admin.v1.RevokeRequest
+	(*RevokeResponse)(nil),            // 124: fanout.admin.v1.RevokeResponse
+	(*TakeOverRequest)(nil),           // 125: fanout.admin.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),          // 126: fanout.admin.v1.TakeOverResponse
+	(*CreateTokenRequest)(nil),        // 127: fanout.admin.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),       // 128: fanout.admin.v1.CreateTokenResponse
+	(*TokensRequest)(nil),             // 129: fanout.admin.v1.TokensRequest
+	(*TokensResponse)(nil),            // 130: fanout.admin.v1.TokensResponse
+	(*DeleteTokenRequest)(nil),        // 131: fanout.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),       // 132: fanout.admin.v1.DeleteTokenResponse
+	(*BudgetsRequest)(nil),            // 133: fanout.admin.v1.BudgetsRequest
+	(*BudgetsResponse)(nil),           // 134: fanout.admin.v1.BudgetsResponse
+	(*ApplySettingsRequest)(nil),      // 135: fanout.admin.v1.ApplySettingsRequest
+	(*PlanDocument)(nil),              // 136: fanout.admin.v1.PlanDocument
+	(*ApplySettingsResponse)(nil),     // 137: fanout.admin.v1.ApplySettingsResponse
+	(*SettingChange)(nil),             // 138: fanout.admin.v1.SettingChange
+	(*CheckSettingsRequest)(nil),      // 139: fanout.admin.v1.CheckSettingsRequest
+	(*CheckSettingsResponse)(nil),     // 140: fanout.admin.v1.CheckSettingsResponse
+	(*GroupEffect)(nil),               // 141: fanout.admin.v1.GroupEffect
+	(*GroupConfigsRequest)(nil),       // 142: fanout.admin.v1.GroupConfigsRequest
+	(*GroupConfigsResponse)(nil),      // 143: fanout.admin.v1.GroupConfigsResponse
+	(*SetGroupConfigsRequest)(nil),    // 144: fanout.admin.v1.SetGroupConfigsRequest
+	(*SetGroupConfigsResponse)(nil),   // 145: fanout.admin.v1.SetGroupConfigsResponse
+	(*GroupValue)(nil),                // 146: fanout.admin.v1.GroupValue
+	(*SetBudgetsRequest)(nil),         // 147: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),        // 148: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),       // 149: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),      // 150: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),              // 151: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),             // 152: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                      // 153: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                // 154: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),               // 155: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                // 156: fanout.admin.v1.LinkSample
+	nil,                               // 157: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                               // 158: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),         // 159: fanout.admin.v1.VersionChange.Now
+	nil,                               // 160: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*RegionalRollout_Ref)(nil),       // 161: fanout.admin.v1.RegionalRollout.Ref
+	nil,                               // 162: fanout.admin.v1.RegionalRollout.GroupsEntry
+	(*SetFreezeResponse_Shorter)(nil), // 163: fanout.admin.v1.SetFreezeResponse.Shorter
+	(*v1.Trouble)(nil),                // 164: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),       // 165: google.protobuf.Duration
+	(*v11.Descriptor)(nil),            // 166: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 167: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                 // 168: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),             // 169: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),         // 170: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                // 171: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                   // 172: fanout.tree.v1.Disk
+	(*v1.Shadow)(nil),                 // 173: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),           // 174: fanout.tree.v1.RegistryName
+	(*v1.Expiry)(nil),                 // 175: fanout.tree.v1.Expiry
+	(*v1.BlobProgress)(nil),           // 176: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 177: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 178: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 179: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 180: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 181: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 182: fanout.catalog.v1.KeepRule
+	(*v11.Partial)(nil),               // 183: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 184: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 185: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 186: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 187: fanout.catalog.v1.FreezeException
+	(*v11.JoinToken)(nil),             // 188: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 189: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),           // 190: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),          // 191: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 192: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 193: fanout.transfer.v1.Priority
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
 	2,   // 1: fanout.admin.v1.ProbeRegistryResponse.member:type_name -> fanout.admin.v1.RegistryUser
 	7,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	161, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	162, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	164, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	165, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	9,   // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
 	17,  // 6: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	163, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	163, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	164, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	164, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	166, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	166, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	167, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	167, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 11: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	165, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	166, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	167, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	164, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	168, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	169, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	170, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	167, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	14,  // 16: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	164, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	156, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	168, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	164, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
-	164, // 21: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	169, // 22: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	169, // 23: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	164, // 24: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	164, // 25: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	161, // 26: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	164, // 27: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	170, // 28: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	171, // 29: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	164, // 30: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	172, // 31: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	164, // 32: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	167, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	157, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	171, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	167, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	167, // 21: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	172, // 22: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	172, // 23: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	167, // 24: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	167, // 25: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	164, // 26: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	167, // 27: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	173, // 28: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	174, // 29: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	167, // 30: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	175, // 31: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	167, // 32: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	17,  // 33: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	165, // 34: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	166, // 35: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	167, // 36: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	164, // 37: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	164, // 38: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	161, // 39: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	164, // 40: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
-	20,  // 41: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
-	17,  // 42: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	161, // 43: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	164, // 44: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
-	23,  // 45: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	166, // 46: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	164, // 47: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	164, // 48: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	161, // 49: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	173, // 50: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	164, // 51: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	164, // 52: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
-	24,  // 53: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	164, // 54: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	164, // 55: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
-	27,  // 56: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	28,  // 57: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	164, // 58: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	164, // 59: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 60: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	174, // 61: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 62: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
-	19,  // 63: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	175, // 64: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
-	17,  // 65: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	50,  // 66: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	176, // 67: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	177, // 68: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
-	34,  // 69: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
-	37,  // 70: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
-	27,  // 71: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	175, // 72: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	178, // 73: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	179, // 74: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	145, // 75: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	164, // 76: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	164, // 77: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	164, // 78: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	164, // 79: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	37,  // 80: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	164, // 81: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	164, // 82: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	164, // 83: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	164, // 84: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	164, // 85: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	43,  // 86: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	93,  // 87: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	50,  // 88: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	51,  // 89: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	51,  // 90: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	164, // 91: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	51,  // 92: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	164, // 93: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	57,  // 94: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	56,  // 95: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	164, // 96: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	37,  // 97: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	37,  // 98: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	178, // 99: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	174, // 100: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	174, // 101: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	180, // 102: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	174, // 103: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	80,  // 104: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	81,  // 105: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	82,  // 106: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	83,  // 107: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	87,  // 108: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	157, // 109: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	86,  // 110: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	181, // 111: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	176, // 112: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	94,  // 113: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	92,  // 114: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	93,  // 115: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	90,  // 116: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	164, // 117: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	91,  // 118: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	158, // 119: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	164, // 120: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	87,  // 121: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	98,  // 122: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	87,  // 123: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	176, // 124: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	164, // 125: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	102, // 126: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	159, // 127: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	17,  // 128: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	176, // 129: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	177, // 130: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	177, // 131: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	177, // 132: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	182, // 133: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	182, // 134: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	183, // 135: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	183, // 136: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	183, // 137: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	164, // 138: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	164, // 139: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	164, // 140: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	184, // 141: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	168, // 142: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	160, // 143: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	162, // 144: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	162, // 145: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	185, // 146: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	185, // 147: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	186, // 148: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	186, // 149: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	177, // 150: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	135, // 151: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	187, // 152: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	183, // 153: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	137, // 154: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	140, // 155: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	146, // 156: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	107, // 157: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	111, // 158: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	116, // 159: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	143, // 160: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	140, // 161: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	188, // 162: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	188, // 163: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	186, // 164: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	186, // 165: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	189, // 166: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	189, // 167: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	164, // 168: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	152, // 169: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	28,  // 170: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	153, // 171: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	153, // 172: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	154, // 173: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	155, // 174: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	164, // 175: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	189, // 176: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	190, // 177: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	164, // 178: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	164, // 179: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	91,  // 180: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	164, // 181: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	8,   // 182: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 183: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	15,  // 184: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	18,  // 185: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	21,  // 186: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	25,  // 187: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	150, // 188: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	132, // 189: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	141, // 190: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	143, // 191: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	134, // 192: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	138, // 193: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	146, // 194: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	148, // 195: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	29,  // 196: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	31,  // 197: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	33,  // 198: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	35,  // 199: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	38,  // 200: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	42,  // 201: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	44,  // 202: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	46,  // 203: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	48,  // 204: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	52,  // 205: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	54,  // 206: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	58,  // 207: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	60,  // 208: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	62,  // 209: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	64,  // 210: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	68,  // 211: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	66,  // 212: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	70,  // 213: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	72,  // 214: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	74,  // 215: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	40,  // 216: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	88,  // 217: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	100, // 218: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	103, // 219: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	105, // 220: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	107, // 221: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	109, // 222: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	111, // 223: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	113, // 224: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	116, // 225: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	118, // 226: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	122, // 227: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	124, // 228: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	126, // 229: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	128, // 230: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	130, // 231: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	120, // 232: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	76,  // 233: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	78,  // 234: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	84,  // 235: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	97,  // 236: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	95,  // 237: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 238: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 239: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 240: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	10,  // 241: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 242: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	16,  // 243: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	19,  // 244: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	22,  // 245: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	26,  // 246: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	151, // 247: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	133, // 248: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	142, // 249: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	144, // 250: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	136, // 251: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	139, // 252: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	147, // 253: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	149, // 254: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	30,  // 255: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	32,  // 256: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	34,  // 257: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	36,  // 258: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	39,  // 259: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	43,  // 260: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	45,  // 261: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	47,  // 262: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	49,  // 263: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	53,  // 264: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	55,  // 265: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	59,  // 266: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	61,  // 267: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	63,  // 268: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	65,  // 269: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	69,  // 270: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	67,  // 271: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	71,  // 272: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	73,  // 273: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	75,  // 274: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	41,  // 275: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	89,  // 276: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	101, // 277: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	104, // 278: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	106, // 279: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	108, // 280: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	110, // 281: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	112, // 282: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	114, // 283: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	117, // 284: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	119, // 285: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	123, // 286: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	125, // 287: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	127, // 288: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	129, // 289: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	131, // 290: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	121, // 291: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	77,  // 292: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	79,  // 293: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	85,  // 294: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	99,  // 295: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	96,  // 296: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 297: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 298: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 299: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	241, // [241:300] is the sub-list for method output_type
-	182, // [182:241] is the sub-list for method input_type
-	182, // [182:182] is the sub-list for extension type_name
-	182, // [182:182] is the sub-list for extension extendee
-	0,   // [0:182] is the sub-list for field type_name
+	168, // 34: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	169, // 35: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	170, // 36: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	167, // 37: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	167, // 38: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	164, // 39: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	167, // 40: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	167, // 41: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	20,  // 42: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
+	17,  // 43: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
+	164, // 44: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	167, // 45: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	23,  // 46: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
+	169, // 47: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	167, // 48: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	167, // 49: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	164, // 50: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	176, // 51: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	167, // 52: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	167, // 53: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	24,  // 54: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
+	167, // 55: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	167, // 56: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	27,  // 57: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	28,  // 58: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
+	167, // 59: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	167, // 60: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	13,  // 61: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
+	177, // 62: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 63: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
+	19,  // 64: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
+	178, // 65: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	17,  // 66: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	50,  // 67: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	179, // 68: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	180, // 69: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	34,  // 70: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
+	37,  // 71: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
+	27,  // 72: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	178, // 73: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	181, // 74: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	182, // 75: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	146, // 76: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	167, // 77: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	167, // 78: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	167, // 79: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	167, // 80: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	37,  // 81: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	167, // 82: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	167, // 83: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	167, // 84: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	167, // 85: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	167, // 86: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	43,  // 87: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	93,  // 88: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	50,  // 89: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	51,  // 90: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	51,  // 91: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	167, // 92: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	51,  // 93: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	167, // 94: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	57,  // 95: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	56,  // 96: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	167, // 97: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	37,  // 98: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	37,  // 99: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	181, // 100: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	177, // 101: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	177, // 102: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	183, // 103: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	177, // 104: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	80,  // 105: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	81,  // 106: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	82,  // 107: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	83,  // 108: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	87,  // 109: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	158, // 110: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	86,  // 111: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	184, // 112: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	179, // 113: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	94,  // 114: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	92,  // 115: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	93,  // 116: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	90,  // 117: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	167, // 118: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	91,  // 119: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	159, // 120: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	167, // 121: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	87,  // 122: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	98,  // 123: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	87,  // 124: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	179, // 125: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	167, // 126: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	103, // 127: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	160, // 128: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	102, // 129: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	161, // 130: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	162, // 131: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	17,  // 132: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	179, // 133: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	180, // 134: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	180, // 135: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	180, // 136: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	185, // 137: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	185, // 138: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	186, // 139: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	186, // 140: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	186, // 141: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	167, // 142: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	167, // 143: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	167, // 144: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	187, // 145: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	171, // 146: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	163, // 147: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	165, // 148: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	165, // 149: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	188, // 150: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	188, // 151: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	189, // 152: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	189, // 153: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	180, // 154: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	136, // 155: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	190, // 156: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	186, // 157: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	138, // 158: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	141, // 159: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	147, // 160: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	108, // 161: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	112, // 162: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	117, // 163: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	144, // 164: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	141, // 165: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	191, // 166: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	191, // 167: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	189, // 168: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	189, // 169: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	192, // 170: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	192, // 171: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	167, // 172: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	153, // 173: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	28,  // 174: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	154, // 175: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	154, // 176: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	155, // 177: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	156, // 178: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	167, // 179: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	192, // 180: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	193, // 181: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	167, // 182: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	167, // 183: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	91,  // 184: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	167, // 185: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	8,   // 186: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 187: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	15,  // 188: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	18,  // 189: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	21,  // 190: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	25,  // 191: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	151, // 192: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	133, // 193: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	142, // 194: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	144, // 195: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	135, // 196: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	139, // 197: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	147, // 198: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	149, // 199: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	29,  // 200: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	31,  // 201: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	33,  // 202: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	35,  // 203: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	38,  // 204: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	42,  // 205: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	44,  // 206: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	46,  // 207: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	48,  // 208: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	52,  // 209: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	54,  // 210: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	58,  // 211: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	60,  // 212: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	62,  // 213: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	64,  // 214: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	68,  // 215: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	66,  // 216: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	70,  // 217: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	72,  // 218: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	74,  // 219: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	40,  // 220: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	88,  // 221: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	100, // 222: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	104, // 223: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	106, // 224: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	108, // 225: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	110, // 226: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	112, // 227: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	114, // 228: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	117, // 229: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	119, // 230: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	123, // 231: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	125, // 232: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	127, // 233: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	129, // 234: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	131, // 235: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	121, // 236: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	76,  // 237: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	78,  // 238: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	84,  // 239: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	97,  // 240: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	95,  // 241: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 242: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 243: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 244: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	10,  // 245: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 246: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	16,  // 247: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	19,  // 248: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	22,  // 249: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	26,  // 250: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	152, // 251: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	134, // 252: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	143, // 253: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	145, // 254: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	137, // 255: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	140, // 256: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	148, // 257: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	150, // 258: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	30,  // 259: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	32,  // 260: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	34,  // 261: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	36,  // 262: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	39,  // 263: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	43,  // 264: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	45,  // 265: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	47,  // 266: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	49,  // 267: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	53,  // 268: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	55,  // 269: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	59,  // 270: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	61,  // 271: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	63,  // 272: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	65,  // 273: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	69,  // 274: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	67,  // 275: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	71,  // 276: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	73,  // 277: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	75,  // 278: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	41,  // 279: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	89,  // 280: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	101, // 281: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	105, // 282: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	107, // 283: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	109, // 284: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	111, // 285: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	113, // 286: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	115, // 287: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	118, // 288: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	120, // 289: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	124, // 290: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	126, // 291: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	128, // 292: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	130, // 293: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	132, // 294: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	122, // 295: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	77,  // 296: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	79,  // 297: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	85,  // 298: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	99,  // 299: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	96,  // 300: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 301: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 302: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 303: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	245, // [245:304] is the sub-list for method output_type
+	186, // [186:245] is the sub-list for method input_type
+	186, // [186:186] is the sub-list for extension type_name
+	186, // [186:186] is the sub-list for extension extendee
+	0,   // [0:186] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -14359,14 +14618,14 @@ func file_fanout_admin_v1_admin_proto_init() {
 		(*VerifyResponse_Difference)(nil),
 		(*VerifyResponse_Done)(nil),
 	}
-	file_fanout_admin_v1_admin_proto_msgTypes[152].OneofWrappers = []any{}
+	file_fanout_admin_v1_admin_proto_msgTypes[153].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   161,
+			NumMessages:   164,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
