@@ -93,6 +93,7 @@ var Methods = map[string]Method{
 	adminService + "Plans":     {Agents: Members, Verb: View},
 	adminService + "View":      {Agents: Members | Above, Verb: View},
 	adminService + "Doctor":    {Agents: Members, Verb: View},
+	adminService + "Examine":   {Agents: Members | Above, Verb: View},
 	adminService + "Ready":     {Agents: Members | Above, Verb: View},
 	adminService + "Receipts":  {Agents: Members | Above, Verb: View},
 	adminService + "Unused":    {Agents: Members | Above, Verb: View},
@@ -135,6 +136,7 @@ var Methods = map[string]Method{
 
 	joinService + "CopyAuthority": {Agents: Members},
 
+	adminService + "BugReport":      {Agents: Members | Above, Verb: Operate, Reads: true}, // logs name people, as Calls does
 	adminService + "Calls":          {Agents: Members, Verb: Operate, Reads: true},
 	adminService + "SaveCatalog":    {Agents: Members, Verb: Administer, Reads: true},
 	adminService + "RestoreCatalog": {Agents: Members, Verb: Administer},

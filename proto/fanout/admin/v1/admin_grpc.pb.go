@@ -75,6 +75,8 @@ const (
 	AdminService_View_FullMethodName              = "/fanout.admin.v1.AdminService/View"
 	AdminService_Verify_FullMethodName            = "/fanout.admin.v1.AdminService/Verify"
 	AdminService_Doctor_FullMethodName            = "/fanout.admin.v1.AdminService/Doctor"
+	AdminService_Examine_FullMethodName           = "/fanout.admin.v1.AdminService/Examine"
+	AdminService_BugReport_FullMethodName         = "/fanout.admin.v1.AdminService/BugReport"
 	AdminService_Ready_FullMethodName             = "/fanout.admin.v1.AdminService/Ready"
 	AdminService_RegistryAuthority_FullMethodName = "/fanout.admin.v1.AdminService/RegistryAuthority"
 	AdminService_Receipts_FullMethodName          = "/fanout.admin.v1.AdminService/Receipts"
@@ -244,6 +246,14 @@ type AdminServiceClient interface {
 	// Doctor checks for current and future problems at this agent and at each other member of its group that
 	// can be reached, and suggests a fix for each problem. It sends one message per site.
 	Doctor(ctx context.Context, in *DoctorRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DoctorResponse], error)
+	// Examine makes the checks of Doctor at a site of this group or of a group below. A site that can't be reached has
+	// a single check that says why.
+	// NOT_FOUND: this agent does not know the site.
+	Examine(ctx context.Context, in *ExamineRequest, opts ...grpc.CallOption) (*ExamineResponse, error)
+	// BugReport returns an archive with what a report of a bug needs from a site. It has no secrets.
+	// NOT_FOUND: this agent does not know the site.
+	// FAILED_PRECONDITION: its agent, or one on the route, can't be reached or is too old.
+	BugReport(ctx context.Context, in *BugReportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BugReportResponse], error)
 	// Ready checks whether a site could receive content now: whether its registry answers, and whether its
 	// disks and its registry's quotas have enough free space. It changes nothing.
 	// UNAVAILABLE: the site can't be reached.
@@ -911,6 +921,35 @@ func (c *adminServiceClient) Doctor(ctx context.Context, in *DoctorRequest, opts
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AdminService_DoctorClient = grpc.ServerStreamingClient[DoctorResponse]
 
+func (c *adminServiceClient) Examine(ctx context.Context, in *ExamineRequest, opts ...grpc.CallOption) (*ExamineResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ExamineResponse)
+	err := c.cc.Invoke(ctx, AdminService_Examine_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) BugReport(ctx context.Context, in *BugReportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BugReportResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &AdminService_ServiceDesc.Streams[12], AdminService_BugReport_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[BugReportRequest, BugReportResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type AdminService_BugReportClient = grpc.ServerStreamingClient[BugReportResponse]
+
 func (c *adminServiceClient) Ready(ctx context.Context, in *ReadyRequest, opts ...grpc.CallOption) (*ReadyResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReadyResponse)
@@ -1123,6 +1162,14 @@ type AdminServiceServer interface {
 	// Doctor checks for current and future problems at this agent and at each other member of its group that
 	// can be reached, and suggests a fix for each problem. It sends one message per site.
 	Doctor(*DoctorRequest, grpc.ServerStreamingServer[DoctorResponse]) error
+	// Examine makes the checks of Doctor at a site of this group or of a group below. A site that can't be reached has
+	// a single check that says why.
+	// NOT_FOUND: this agent does not know the site.
+	Examine(context.Context, *ExamineRequest) (*ExamineResponse, error)
+	// BugReport returns an archive with what a report of a bug needs from a site. It has no secrets.
+	// NOT_FOUND: this agent does not know the site.
+	// FAILED_PRECONDITION: its agent, or one on the route, can't be reached or is too old.
+	BugReport(*BugReportRequest, grpc.ServerStreamingServer[BugReportResponse]) error
 	// Ready checks whether a site could receive content now: whether its registry answers, and whether its
 	// disks and its registry's quotas have enough free space. It changes nothing.
 	// UNAVAILABLE: the site can't be reached.
@@ -1309,6 +1356,12 @@ func (UnimplementedAdminServiceServer) Verify(*VerifyRequest, grpc.ServerStreami
 }
 func (UnimplementedAdminServiceServer) Doctor(*DoctorRequest, grpc.ServerStreamingServer[DoctorResponse]) error {
 	return status.Error(codes.Unimplemented, "method Doctor not implemented")
+}
+func (UnimplementedAdminServiceServer) Examine(context.Context, *ExamineRequest) (*ExamineResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Examine not implemented")
+}
+func (UnimplementedAdminServiceServer) BugReport(*BugReportRequest, grpc.ServerStreamingServer[BugReportResponse]) error {
+	return status.Error(codes.Unimplemented, "method BugReport not implemented")
 }
 func (UnimplementedAdminServiceServer) Ready(context.Context, *ReadyRequest) (*ReadyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Ready not implemented")
@@ -2230,6 +2283,35 @@ func _AdminService_Doctor_Handler(srv interface{}, stream grpc.ServerStream) err
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AdminService_DoctorServer = grpc.ServerStreamingServer[DoctorResponse]
 
+func _AdminService_Examine_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExamineRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).Examine(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_Examine_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).Examine(ctx, req.(*ExamineRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_BugReport_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(BugReportRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(AdminServiceServer).BugReport(m, &grpc.GenericServerStream[BugReportRequest, BugReportResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type AdminService_BugReportServer = grpc.ServerStreamingServer[BugReportResponse]
+
 func _AdminService_Ready_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReadyRequest)
 	if err := dec(in); err != nil {
@@ -2496,6 +2578,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _AdminService_View_Handler,
 		},
 		{
+			MethodName: "Examine",
+			Handler:    _AdminService_Examine_Handler,
+		},
+		{
 			MethodName: "Ready",
 			Handler:    _AdminService_Ready_Handler,
 		},
@@ -2575,6 +2661,11 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "Doctor",
 			Handler:       _AdminService_Doctor_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "BugReport",
+			Handler:       _AdminService_BugReport_Handler,
 			ServerStreams: true,
 		},
 	},
