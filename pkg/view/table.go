@@ -71,15 +71,11 @@ func amount(text string) cell { return cell{text: text, right: true, named: true
 // table aligns columns. It also makes all cells safe to print. On a terminal that is too narrow, the last columns
 // continue in lines of their own below each row.
 func table(s Style, head []string, rows [][]cell) string {
-	widths := make([]int, len(head))
+	widths := columnWidths(head, rows, s.Width)
 	right := make([]bool, len(head))
-	for i, h := range head {
-		widths[i] = pb.CellCount(h)
-	}
 	for _, row := range rows {
 		for i := range row {
 			row[i].text = Clean(row[i].text)
-			widths[i] = max(widths[i], pb.CellCount(row[i].text))
 			right[i] = right[i] || row[i].right
 		}
 	}
@@ -100,6 +96,23 @@ func table(s Style, head []string, rows [][]cell) string {
 		}
 	}
 	return b.String()
+}
+
+// columnWidths returns the width of each column. On a terminal, a row of one cell is a summary that spans all columns.
+func columnWidths(head []string, rows [][]cell, terminal int) []int {
+	widths := make([]int, len(head))
+	for i, h := range head {
+		widths[i] = pb.CellCount(h)
+	}
+	for _, row := range rows {
+		if terminal > 0 && len(row) == 1 {
+			continue
+		}
+		for i, c := range row {
+			widths[i] = max(widths[i], pb.CellCount(Clean(c.text)))
+		}
+	}
+	return widths
 }
 
 // withoutEmpty removes the columns in which no row has anything. some reports whether there are any.
@@ -165,7 +178,7 @@ func (s Style) line(row []cell, widths []int) string {
 		if i > 0 {
 			b.WriteString(columnGap)
 		}
-		pad := strings.Repeat(" ", widths[i]-pb.CellCount(c.text))
+		pad := strings.Repeat(" ", max(0, widths[i]-pb.CellCount(c.text)))
 		switch {
 		case c.right:
 			b.WriteString(pad + s.paint(c.color, c.text))

@@ -61,6 +61,9 @@ func (p Picture) table(s Style) string {
 		p, healthy = p.problemsFirst()
 		rows = p.rows()
 	}
+	if !p.Wide {
+		head, rows = narrowed(s.Width, head, rows)
+	}
 	return table(s, head, rows) + foldedText("hidden group", slices.Repeat([]string{"healthy"}, healthy), false)
 }
 
