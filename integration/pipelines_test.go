@@ -114,8 +114,8 @@ func TestPipelines(t *testing.T) {
 		}
 		push("team/app:" + tag)
 		out := runJob(t, t.TempDir(), pipelinePage(t, job.heading, job.script)[0][1], env...)
-		if served("team/app:"+tag, true); strings.Count(out, "publish.copies") != 1 {
-			t.Error("the note about copies must appear once")
+		if served("team/app:"+tag, true); strings.Count(out, "  1 copy") != 1 || strings.Contains(out, "publish.copies") {
+			t.Errorf("the number of copies must appear once, without a note:\n%s", out)
 		}
 	}
 

@@ -35,7 +35,6 @@ var varying = regexp.MustCompile(strings.Join([]string{
 	`\b[\d.]+ (Ki|Mi)?B\b`,                 // sizes
 	`\b[\d.]+[kM]?bps\b|\b(0|unlimited)\b`, // rates, which follow the time of day
 	`\brevision \d+( of \d+)?`,             // a rollout takes more revisions if its steps are slow
-	`\(publish\.copies is [^);]*\)`,        // this note is on stderr, unless the image has arrived before publish asks
 }, "|"))
 
 // repeatable matches the commands that are run again until their output is that of the page. They only read, or do no

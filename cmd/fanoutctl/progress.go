@@ -113,15 +113,13 @@ func (p *progress) close() {
 	}
 }
 
-// progressText omits the bytes left, because they change all the time.
+// progressText omits the bytes left, because they change all the time. It counts the copies only while some are missing.
 func progressText(r *adminv1.PublishResponse, wait bool) string {
 	text := "reading"
 	if r.GetRevision() > 0 {
-		text = fmt.Sprintf("revision %d, ", r.GetRevision())
+		text = fmt.Sprintf("revision %d", r.GetRevision())
 		if r.GetCopies() < r.GetCopiesWanted() {
-			text += fmt.Sprintf("%d of ", r.GetCopies()) + view.Plural(int(r.GetCopiesWanted()), "copy", "copies")
-		} else {
-			text += view.Plural(int(r.GetCopies()), "copy", "copies")
+			text += fmt.Sprintf(", %d of ", r.GetCopies()) + view.Plural(int(r.GetCopiesWanted()), "copy", "copies")
 		}
 		if wait {
 			text += fmt.Sprintf(", %d of %s", r.GetDelivered(), view.Plural(int(r.GetSites()), "site"))

@@ -36,6 +36,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -470,7 +471,8 @@ func (s *PublishHandlers) publishProgress(rec *catalogv1.Record, w *adminv1.Wher
 	}
 	want := s.Node.Catalog().Settings().GetPublish().GetCopies()
 	out.CopiesWanted = min(want, uint32(len(copies)))
-	if out.GetCopiesWanted() < want {
+	// The result has the number of copies. With the default, one registry is a normal setup and needs no note.
+	if out.GetCopiesWanted() < want && (want > config.DefaultCopies || len(copies) == 0) {
 		note := fmt.Sprintf("publish.copies is %d, but headquarters has %s that can have it", want,
 			phrase.Count(len(copies), "registry", "registries"))
 		if s.Desired.Shared() {
