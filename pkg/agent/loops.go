@@ -54,7 +54,7 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	if !a.member.WaitForCatalog(ctx) {
 		return
 	}
-	loops := []loop{a.follower.FollowCatalog, a.expiry.Run, a.purger.Run}
+	loops := []loop{a.follower.FollowCatalog, a.expiry.Run, a.purger.Run, a.overview.KeepFormer}
 	if a.Config.Headquarters() {
 		loops = append(loops, a.pins.EndPins)
 	}

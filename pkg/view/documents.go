@@ -170,6 +170,9 @@ type Where struct {
 	// Tags are all tags of the repository, the newest first, if no tag was given. The rest of the document is then
 	// about the tag "latest", and empty if there is none.
 	Tags []Image `json:"tags,omitempty"`
+	// Version and HeldVersion name Digest and Held, such as "2.5.0". They are absent if no other tag tells that.
+	Version     string `json:"version,omitempty"`
+	HeldVersion string `json:"heldVersion,omitempty"`
 }
 
 // Site is the state of one ref at one site.
@@ -199,6 +202,13 @@ type Site struct {
 	// deltas. Only a site that was asked has them.
 	BytesReceived int64 `json:"bytesReceived,omitempty"`
 	BytesSaved    int64 `json:"bytesSaved,omitempty"`
+	// Version names Digest, or else LastDigest, as in a Where.
+	Version string `json:"version,omitempty"`
+	// LastSeen is the time of the last report of a site that does not answer, and LastDigest what its tag showed then.
+	// Without LastDigest, the site did not have the tag, unless LastUnknown is set.
+	LastSeen    *time.Time `json:"lastSeen,omitempty"`
+	LastDigest  string     `json:"lastDigest,omitempty"`
+	LastUnknown bool       `json:"lastUnknown,omitempty"`
 }
 
 // Pending is the document of /api/v1/pending.
@@ -265,6 +275,9 @@ type Image struct {
 	Sites     uint32  `json:"sites,omitempty"`
 	// PinnedUntil is when a pin ends, if it does.
 	PinnedUntil *time.Time `json:"pinnedUntil,omitempty"`
+	// Version and HeldVersion name Digest and Held, such as "2.5.0". They are absent if no other tag tells that.
+	Version     string `json:"version,omitempty"`
+	HeldVersion string `json:"heldVersion,omitempty"`
 }
 
 // Event is one line of `events`.
@@ -461,7 +474,7 @@ func WhereOf(r *adminv1.WhereResponse) Where {
 		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Revision: r.GetRevision(), Digest: r.GetDigest(), AsOf: moment(r.GetAsOf()),
 		Held: r.GetHeld(), Sites: SitesOf(r.GetSites()), Unpublished: unpublishedOf(r.GetUnpublished()),
 		Notes: r.GetNotes(), Limits: limitsOf(r.GetCutOff(), r.GetNoRoot()), Unread: UnreadOf(r.GetUnread()),
-		Size: r.GetSize(), Purged: r.GetPurged(),
+		Size: r.GetSize(), Purged: r.GetPurged(), Version: r.GetVersion(), HeldVersion: r.GetHeldVersion(),
 	}
 }
 
@@ -477,7 +490,8 @@ func SitesOf(refs []*adminv1.SiteRef) []Site {
 			Cause: s.GetTrouble().GetCause(), ExactCause: s.GetTrouble().GetExactCause(),
 			Summary: s.GetTrouble().GetSummary(), Mend: s.GetTrouble().GetMend(), Held: s.GetHeld(),
 			RegistryRef: s.GetRegistryRef(), Confirmed: s.GetConfirmed(), Purge: s.GetPurge(),
-			BytesReceived: s.GetBytesReceived(), BytesSaved: s.GetBytesSaved(),
+			BytesReceived: s.GetBytesReceived(), BytesSaved: s.GetBytesSaved(), Version: s.GetVersion(),
+			LastSeen: moment(s.GetLastSeen()), LastDigest: s.GetLastDigest(), LastUnknown: s.GetLastUnknown(),
 		})
 	}
 	return sites
@@ -510,6 +524,7 @@ func ImageOf(r *adminv1.ImagesResponse) Image {
 		Ref: r.GetRef(), Digest: r.GetDigest(), Held: r.GetHeld(), MediaType: r.GetMediaType(), Size: r.GetSize(), Revision: r.GetRevision(),
 		PublishedAt: moment(r.GetPublishedAt()), PublishedBy: r.GetPublishedBy(), Origin: r.GetOrigin(), Referrers: r.GetReferrers(),
 		Deleted: r.GetDeleted(), Expired: r.GetExpired(), Sites: r.GetSites(), PinnedUntil: moment(r.GetPinnedUntil()),
+		Version: r.GetVersion(), HeldVersion: r.GetHeldVersion(),
 	}
 	if r.GetSites() > 0 {
 		image.Delivered = &r.Delivered

@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -121,6 +122,8 @@ type RolloutWave struct {
 	Exceptions []RolloutDecision `json:"exceptions,omitempty"`
 
 	current bool
+	// WindowZone is the time zone of Window.
+	WindowZone string `json:"windowZone,omitempty"`
 }
 
 // RolloutGroup is one group of a wave.
@@ -174,6 +177,8 @@ type RolloutSite struct {
 	Reason string     `json:"reason"`
 	// Got is when the site had got the release, if it has returned since.
 	Got *time.Time `json:"got,omitempty"`
+	// Version names Digest, as in a Where.
+	Version string `json:"version,omitempty"`
 }
 
 // RolloutStep is one entry of the rollout's history.
@@ -262,12 +267,15 @@ func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Ti
 	for _, s := range sites {
 		for i, ref := range s.GetRefs() {
 			if line, ok := receiptOf(r, s, i); ok {
+				if line.Digest != "" && line.Digest == ref.GetDigest() {
+					line.Version = ref.GetVersion()
+				}
 				doc.Sites = append(doc.Sites, line)
 				continue
 			}
 			line := RolloutSite{
 				Site: s.GetSite(), Group: s.GetGroup(), State: ref.GetState(), Digest: ref.GetDigest(),
-				Want: ref.GetWant(), Time: moment(ref.GetSince()), Reason: ref.GetReason(),
+				Want: ref.GetWant(), Time: moment(ref.GetSince()), Reason: ref.GetReason(), Version: ref.GetVersion(),
 			}
 			if refs := slices.Concat(doc.Refs, doc.Unchanged); i < len(refs) {
 				line.Ref = refs[i].Ref
@@ -427,6 +435,9 @@ func waveOf(r *catalogv1.Rollout, i int, w *catalogv1.RolloutWave, asOf *time.Ti
 	for _, x := range w.GetExceptions() {
 		doc.Exceptions = append(doc.Exceptions, RolloutDecision{Past: x.GetPast(), By: x.GetBy(), At: moment(x.GetAt()),
 			Reason: x.GetReason()})
+	}
+	if len(doc.Window) > 0 {
+		doc.WindowZone = cmp.Or(r.GetPlan().GetTimezone(), "UTC")
 	}
 	doc.WindowNext = windowNext(plan.GetWindow(), r.GetPlan().GetTimezone(), asOf)
 	doc.Gates = append(gatesOf(r, w, plan.GetBefore(), false), gatesOf(r, w, plan.GetAfter(), true)...)

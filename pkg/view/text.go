@@ -125,16 +125,8 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 		head = slices.Insert(head, 2, "IN REGISTRY")
 	}
 	for _, x := range sites {
-		digest := digests.Short(x.Digest)
-		if next := cmp.Or(x.Held, x.Want); next != "" && next != x.Digest && states.Ref(x.State) != states.Unpublished {
-			none := "none"
-			if states.Ref(x.State) == states.Unknown {
-				none = "?"
-			}
-			digest = cmp.Or(digest, none) + " → " + digests.Short(next)
-		}
 		rows = append(rows, []cell{
-			plain(x.Site), plain(x.Group), state(cmp.Or(x.Purge, x.State)), plain(digest), number(bytesText(x.BytesLeft)), plain(strings.TrimSuffix(ago(now, x.Since), " ago")),
+			plain(x.Site), plain(x.Group), state(cmp.Or(x.Purge, x.State)), plain(x.digestText()), number(bytesText(x.BytesLeft)), plain(strings.TrimSuffix(ago(now, x.Since), " ago")),
 			plain(x.why(now)),
 		})
 		if renamed {
@@ -152,9 +144,25 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 	return table(s, head, rows)
 }
 
+// digestText returns what the site shows or last showed, and what comes next.
+func (x Site) digestText() string {
+	has, next := cmp.Or(x.Digest, x.LastDigest), cmp.Or(x.Held, x.Want)
+	if next == "" || next == has || states.Ref(x.State) == states.Unpublished {
+		return digests.Short(has)
+	}
+	none := "none"
+	if x.LastUnknown || states.Ref(x.State) == states.Unknown {
+		none = "?"
+	}
+	return cmp.Or(digests.Short(has), none) + " → " + digests.Short(next)
+}
+
 func (x Site) why(now *time.Time) string {
 	told := cmp.Or(x.Summary, x.Reason)
 	var more []string
+	if x.LastSeen != nil && x.LastDigest != "" {
+		more = append(more, "had "+cmp.Or(x.Version, digests.Short(x.LastDigest))+" at "+stamp(x.LastSeen))
+	}
 	if x.Attempts > 0 {
 		more = append(more, "failed "+Times(x.Attempts))
 	}

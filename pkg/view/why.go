@@ -29,6 +29,8 @@ type Why struct {
 	Hops       []Hop      `json:"hops"`
 	// Unpublished are pushes of the ref to headquarters that are not published yet, newest first.
 	Unpublished []Unpublished `json:"unpublished,omitempty"`
+	// Version names Digest, as in a Where.
+	Version string `json:"version,omitempty"`
 }
 
 // Hop is a group on the route, or at its end the site.
@@ -85,7 +87,7 @@ type Receipt struct {
 func WhyOf(r *adminv1.WhyResponse) Why {
 	w := Why{
 		SchemaVersion: SchemaVersion, Ref: r.GetRef(), Site: r.GetSite(), Digest: r.GetDigest(),
-		Revision: r.GetRevision(), State: r.GetState(),
+		Revision: r.GetRevision(), State: r.GetState(), Version: r.GetVersion(),
 		Answer: r.GetAnswer(), Cause: r.GetCause(), ExactCause: r.GetExactCause(), Mend: r.GetMend(),
 		AsOf: moment(r.GetAsOf()), Notes: append([]string{}, r.GetNotes()...), Hops: []Hop{},
 		Unpublished: unpublishedOf(r.GetUnpublished()),

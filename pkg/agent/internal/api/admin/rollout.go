@@ -64,6 +64,14 @@ func (s *RolloutHandlers) Rollouts(
 	if err != nil {
 		return err
 	}
+	if req.GetRegional() && req.GetId() == "" && !s.Config.Headquarters() {
+		list := s.Overview.RegionalRollouts()
+		return route.WatchAtRoot(s.Router, actor, route.Call{}, req, req.GetWatch(), stream,
+			adminv1.AdminServiceClient.Rollouts,
+			func(string) error {
+				return stream.Send(&adminv1.RolloutsResponse{AsOf: timestamppb.New(s.Env.Now()), Regional: list()})
+			})
+	}
 	if err := s.headquarters("ask for rollouts"); err != nil {
 		return err
 	}

@@ -64,6 +64,9 @@ func (s *StatusHandlers) Where(
 				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())
 			}
 			w.NoRoot, w.Size = cmp.Or(noRoot, w.GetNoRoot()), s.Content.ClosureSize(rec)
+			versions := s.Overview.Versions()
+			w.Version, w.HeldVersion = versions.Of(ref, w.GetDigest()), versions.Of(ref, w.GetHeld())
+			versions.AddTo(ref, w.GetSites()...)
 			asOf := w.AsOf
 			if w.AsOf = nil; proto.Equal(w, sent) {
 				return nil // another ref has changed

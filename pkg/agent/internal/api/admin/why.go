@@ -51,7 +51,11 @@ func (s *StatusHandlers) Why(ctx context.Context, req *adminv1.WhyRequest) (*adm
 	if noRoot := s.Router.WhyNoRoot(); noRoot != "" && route.WithoutRoot(err) && !peers.Forwarded(ctx) {
 		return s.WhyWithoutRoot(ctx, ref, req.GetSite(), noRoot)
 	}
-	return resp, err
+	if err != nil {
+		return nil, err
+	}
+	resp.Version = s.Overview.Versions().Of(ref, resp.GetDigest())
+	return resp, nil
 }
 
 // WhyWithoutRoot answers with what this agent knows itself, while its group has no root.

@@ -2,6 +2,7 @@ package readers
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	"google.golang.org/grpc/codes"
@@ -181,6 +182,13 @@ func (p part) rollouts(r *adminv1.RolloutsResponse) *adminv1.RolloutsResponse {
 		x.Steps = nil // they name other groups, too
 		if len(x.GetGroups()) > 0 {
 			next.Rollouts = append(next.Rollouts, x)
+		}
+	}
+	for _, x := range r.GetRegional() {
+		x = proto.CloneOf(x)
+		maps.DeleteFunc(x.GetGroups(), func(group, _ string) bool { return !p.sees(group) })
+		if len(x.GetGroups()) > 0 {
+			next.Regional = append(next.Regional, x)
 		}
 	}
 	for _, s := range r.GetSites() {

@@ -31,6 +31,9 @@ func TestPart(t *testing.T) {
 			Sites: []*adminv1.SiteRef{{Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}, {Group: "hq", Site: "secret"}}}),
 		"links": p.links(&adminv1.LinksResponse{Links: []*adminv1.Link{{Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}},
 			Absent: []*adminv1.Absent{{Group: "hq", Site: "secret"}}}),
+		"regional": p.rollouts(&adminv1.RolloutsResponse{Regional: []*adminv1.RegionalRollout{
+			{Id: "r1", Groups: map[string]string{"hq/gd": "held", "hq/gd/sz": "held", "hq/hn": "held"}},
+			{Id: "secret", Groups: map[string]string{"hq/hn": "held"}}}}),
 		"rollouts": p.rollouts(&adminv1.RolloutsResponse{Rollouts: []*catalogv1.Rollout{rollout("r1", "hq/gd", "hq/gd/sz", "hq/hn"), rollout("secret", "hq/hn")},
 			Sites: []*adminv1.RolloutSite{{Group: "hq/gd/sz"}, {Group: "hq/hn"}}}),
 	} {

@@ -136,10 +136,11 @@ func (o *Overview) Images(
 		last := top[counted-1]
 		isCounted = func(raw *catalogv1.Record) bool { return publishedOf(raw).compare(last) <= 0 }
 	}
+	versions := o.Versions()
 	var batch []*catalogv1.Record
 	for raw := range records {
 		if batch = append(batch, raw); len(batch) == countBatch {
-			if err := o.sendImages(batch, isCounted, size, send); err != nil {
+			if err := o.sendImages(batch, versions, isCounted, size, send); err != nil {
 				return err
 			}
 			batch = batch[:0]
@@ -148,16 +149,18 @@ func (o *Overview) Images(
 	if ctx.Err() != nil {
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	return o.sendImages(batch, isCounted, size, send)
+	return o.sendImages(batch, versions, isCounted, size, send)
 }
 
 func (o *Overview) sendImages(
-	batch []*catalogv1.Record, isCounted func(*catalogv1.Record) bool, size func(*catalogv1.Record) int64,
-	send func(*adminv1.ImagesResponse) error,
+	batch []*catalogv1.Record, versions *Versions, isCounted func(*catalogv1.Record) bool,
+	size func(*catalogv1.Record) int64, send func(*adminv1.ImagesResponse) error,
 ) error {
 	counts := o.count(slices.DeleteFunc(slices.Clone(batch), func(raw *catalogv1.Record) bool { return !isCounted(raw) }))
 	for _, raw := range batch {
 		image := o.image(raw)
+		ref := catalog.RefOf(raw)
+		image.Version, image.HeldVersion = versions.Of(ref, image.Digest), versions.Of(ref, image.Held)
 		if image.Size = size(o.Desired.Project(raw)); !image.Deleted && !image.Expired {
 			image.Delivered, image.Sites = counts[raw].delivered, counts[raw].sites
 		}

@@ -5,6 +5,7 @@ package overview
 import (
 	"slices"
 
+	lru "github.com/hashicorp/golang-lru/v2"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -51,13 +52,15 @@ type Overview struct {
 	// Ready asks sites whether they are ready for a rollout.
 	Ready route.Poller
 
-	shown *shown
+	shown  *shown
+	former *lru.Cache[catalog.Ref, []formerRecord]
 }
 
 // New returns the overview of a site.
 func New(deps Deps) *Overview {
 	o := &Overview{Deps: deps}
 	o.shown = newShown(o.askShown)
+	o.former, _ = lru.New[catalog.Ref, []formerRecord](maxFormerRefs) // only a size below 1 is an error
 	return o
 }
 

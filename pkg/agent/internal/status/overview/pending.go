@@ -21,6 +21,7 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 	}
 	out := &adminv1.PendingResponse{Site: site, Group: h.GetGroup(), AsOf: timestamppb.New(o.Env.Now()),
 		RefsTotal: max(h.GetPendingTotal(), uint64(len(refs)))}
+	versions := o.Versions()
 	for _, ref := range refs {
 		at, pending := &adminv1.SiteRef{Site: site, Group: h.GetGroup()}, view.Pending(site, ref)
 		switch rec, ok := o.Node.Catalog().Get(ref); {
@@ -35,6 +36,7 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 			status.FillReported(at, pending)
 		}
 		if s := states.Of(at); s.Missing() && s != states.Expired || pending.GetReferrers() {
+			versions.AddTo(ref, at)
 			out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: at,
 				Trouble: pending.GetTrouble()})
 		}

@@ -60,5 +60,9 @@ func (o *Overview) RolloutSites(ctx context.Context, watch bool, r *catalogv1.Ro
 		}
 	}
 	o.Confirm(ctx, watch, reported...)
+	versions := o.Versions()
+	for _, x := range reported {
+		versions.AddTo(catalog.RefOf(x.Record), x.Sites...)
+	}
 	return out
 }

@@ -159,6 +159,9 @@ func (o *Overview) siteRef(
 	status.AddPurge(s, h, raw)
 	if states.Of(s) != states.Unsubscribed {
 		s.RegistryRef = naming.RefAt(h, ref)
+		if IsSilent(h) {
+			o.addLastSeen(s, view, h, raw, v)
+		}
 	}
 	if states.Of(s) == states.Delivered && s.GetTrouble() == nil {
 		s.Trouble = o.noPlatformAt(h, s.GetDigest())

@@ -1,0 +1,94 @@
+package overview
+
+// Only headquarters stores rollouts. But until a rollout is settled, the records of its refs name it, with its images and
+// the groups that should show them. From these, a group below tells how far each rollout is in its region, even while
+// headquarters is down. It can't tell the phase or the waves.
+
+import (
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+const (
+	// maxRegional bounds the rollouts in one answer.
+	maxRegional = 200
+	// superseded is the state of a group that has the release of a later rollout.
+	superseded states.Ref = "superseded"
+)
+
+// regionalOrder sorts the states of a group's refs and sites. The group has the last one that occurs.
+var regionalOrder = []states.Ref{superseded, states.Delivered, states.Held, states.Waiting}
+
+// RegionalRollouts returns a function that lists the rollouts that concern this group or one below it. A watch calls it
+// after each report, so it searches the catalog only if that has changed.
+func (o *Overview) RegionalRollouts() func() []*adminv1.RegionalRollout {
+	var searched *catalog.Snapshot
+	var records []*catalogv1.Record
+	return func() []*adminv1.RegionalRollout {
+		if snap := o.Node.Catalog(); snap != searched {
+			searched, records = snap, promotedRecords(snap)
+		}
+		return o.regionalRollouts(records)
+	}
+}
+
+func isPromotion(r *catalogv1.Release) bool { return r.GetRollout() != "" && r.GetTarget() != nil }
+
+// promotedRecords returns the records of images that name a rollout, newest first.
+func promotedRecords(snap *catalog.Snapshot) (records []*catalogv1.Record) {
+	for rec := range snap.Marked() {
+		if catalog.IsRelease(rec.GetTag()) && slices.ContainsFunc(rec.GetReleases(), isPromotion) {
+			records = append(records, rec)
+		}
+	}
+	slices.Reverse(records)
+	return records
+}
+
+func (o *Overview) regionalRollouts(records []*catalogv1.Record) (list []*adminv1.RegionalRollout) {
+	byID, versions := map[string]*adminv1.RegionalRollout{}, o.Versions()
+	for _, rec := range records {
+		ref := catalog.RefOf(rec)
+		sites := o.siteRefs(o.Node.Health(ref), ref, rec)
+		sites = slices.DeleteFunc(sites, func(s *adminv1.SiteRef) bool { return states.Of(s) == states.Unsubscribed })
+		for i, release := range slices.Backward(rec.GetReleases()) {
+			if len(sites) == 0 || !isPromotion(release) {
+				continue
+			}
+			id, digest := release.GetRollout(), release.GetTarget().GetDigest()
+			r := byID[id]
+			if r == nil {
+				r = &adminv1.RegionalRollout{Id: id, Groups: map[string]string{}}
+				byID[id] = r
+				list = append(list, r)
+			}
+			r.Refs = append(r.Refs,
+				&adminv1.RegionalRollout_Ref{Ref: ref.String(), Digest: digest, Version: versions.Of(ref, digest)})
+			for _, s := range sites {
+				state, soFar := releaseState(s, release, rec.GetReleases()[i+1:]), states.Ref(r.Groups[s.GetGroup()])
+				if slices.Index(regionalOrder, state) > slices.Index(regionalOrder, soFar) {
+					r.Groups[s.GetGroup()] = string(state)
+				}
+			}
+		}
+	}
+	return list[:min(len(list), maxRegional)]
+}
+
+// releaseState returns how far a release is at a site. later has the releases of the record that follow it.
+func releaseState(s *adminv1.SiteRef, release *catalogv1.Release, later []*catalogv1.Release) states.Ref {
+	namesGroup := func(r *catalogv1.Release) bool { return slices.Contains(r.GetGroups(), s.GetGroup()) }
+	switch {
+	case slices.ContainsFunc(later, namesGroup):
+		return superseded
+	case states.Of(s).HasContent() && s.GetDigest() == release.GetTarget().GetDigest():
+		return states.Delivered
+	case namesGroup(release):
+		return states.Waiting
+	}
+	return states.Held
+}

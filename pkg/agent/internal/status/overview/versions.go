@@ -1,0 +1,88 @@
+package overview
+
+import (
+	"cmp"
+	"regexp"
+	"strings"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// versionTag matches tags such as 7, v2.5 and 2.5.0-rc.1. Its group has the numbers.
+var versionTag = regexp.MustCompile(`^v?(\d+(?:\.\d+)*)(?:[-_].*)?$`)
+
+// fullVersion is the precision of a tag that needs no other name.
+const fullVersion = 3
+
+// precision returns how many numbers the version in a tag has. It is 0 if the tag is no version.
+func precision(tag string) int {
+	found := versionTag.FindStringSubmatch(tag)
+	if found == nil {
+		return 0
+	}
+	return strings.Count(found[1], ".") + 1
+}
+
+// betterVersion returns the better name for an image with both tags: 2.5.0 is better than 2.5 and than 2.5.0-rc.1.
+func betterVersion(a, b string) string {
+	if cmp.Or(precision(a)-precision(b), len(b)-len(a)) >= 0 {
+		return a
+	}
+	return b
+}
+
+// Versions names the images behind tags such as "live", for one answer. It reads only the catalog, and remembers the
+// last repository.
+type Versions struct {
+	snap       *catalog.Snapshot
+	repository string
+	byDigest   map[string]string
+}
+
+// Versions returns the versions in the current catalog.
+func (o *Overview) Versions() *Versions { return &Versions{snap: o.Node.Catalog()} }
+
+// Of returns the version of an image of a ref. It is empty if no tag says more than the ref's own.
+func (v *Versions) Of(ref catalog.Ref, digest string) string {
+	own := precision(ref.Tag)
+	if digest == "" || own >= fullVersion {
+		return ""
+	}
+	if v.repository != ref.Repository {
+		v.read(ref.Repository)
+	}
+	if version := v.byDigest[digest]; precision(version) > own {
+		return version
+	}
+	return ""
+}
+
+// read collects the numbered tags of a repository, and those from which images were promoted into it.
+func (v *Versions) read(repository string) {
+	v.repository, v.byDigest = repository, map[string]string{}
+	add := func(digest, tag string) { v.byDigest[digest] = betterVersion(v.byDigest[digest], tag) }
+	for ref := range v.snap.Refs(repository) {
+		if precision(ref.Tag) == 0 {
+			continue
+		}
+		rec, _ := v.snap.Get(ref)
+		for _, image := range catalog.Content(rec) {
+			add(image.Descriptor.GetDigest(), ref.Tag)
+		}
+	}
+	for _, r := range v.snap.Rollouts() {
+		for _, it := range r.GetItems() {
+			if it.GetRepository() == repository {
+				add(it.GetTarget().GetDigest(), it.GetSourceTag())
+			}
+		}
+	}
+}
+
+// AddTo names the image that each site shows, or last showed.
+func (v *Versions) AddTo(ref catalog.Ref, sites ...*adminv1.SiteRef) {
+	for _, s := range sites {
+		s.Version = v.Of(ref, cmp.Or(s.GetDigest(), s.GetLastDigest()))
+	}
+}
