@@ -181,4 +181,9 @@ func TestUI_Long(t *testing.T) {
 	if want := []string{"bob OverrideRate done", "carol SteerRollout approve done", "carol SteerRollout rollback done", "eve SteerRollout approve denied"}; !slices.Equal(got, want) {
 		t.Errorf("the audit log has %q, want %q", got, want)
 	}
+
+	hq.stop()
+	took := bob.page.Wait(t, waitLimit, "the page has lost its agent",
+		`document.querySelector('.status .bad') && document.querySelector('#notices').innerText.includes("The agent doesn't respond")`)
+	t.Logf("the page noticed the loss of its agent after %s", took)
 }

@@ -206,7 +206,7 @@ spec:
 		}
 		l.at("/site/sz-a", "a site below", reads("sz-a", "embedded"))
 		l.at("/ref/shop/web:2.4.1", "its sites", fmt.Sprintf(`document.querySelectorAll('.cell').length === %d`, map[bool]int{true: 2, false: 3}[*webScreenshots == ""]))
-		l.at("/rollouts", "headquarters alone knows", `document.querySelector('.callout')`)
+		l.at("/rollouts", "the rollout of the region", reads(id, "shop/web:stable", "2.4.1", "shenzhen"))
 		l.at("/conflicts", "headquarters alone knows", `document.querySelector('.callout')`)
 		l.page.Close()
 	}

@@ -40,7 +40,8 @@ type Change struct {
 
 var (
 	rolloutVerbs = []string{catalog.SteerApprove, catalog.SteerReject, catalog.SteerPause, catalog.SteerResume, catalog.SteerRollback}
-	allVerbs     = append(slices.Clone(rolloutVerbs), catalog.SteerRetry, "settle", "allow", "restore", "override", "end-override", "freeze", "thaw")
+	allVerbs     = append(slices.Clone(rolloutVerbs), catalog.SteerRetry, catalog.SteerSkip, catalog.SteerAbort,
+		"settle", "allow", "restore", "override", "end-override", "freeze", "thaw")
 
 	errNoAction = status.Error(codes.NotFound, "the page has no such action")
 )

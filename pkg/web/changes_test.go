@@ -75,6 +75,8 @@ func TestChanges(t *testing.T) {
 			want       proto.Message
 		}{
 			{"actions/retry?rollout=r1&group=hq/gd&reason=fixed", "", 200, &adminv1.SteerRolloutRequest{Id: "r1", Verb: "retry", Group: "hq/gd", Reason: "fixed"}},
+			{"actions/skip?rollout=r1&group=hq/gd", "", 200, &adminv1.SteerRolloutRequest{Id: "r1", Verb: "skip", Group: "hq/gd"}},
+			{"actions/abort?rollout=r1", "", 200, &adminv1.SteerRolloutRequest{Id: "r1", Verb: "abort"}},
 			{"rollouts/r1/abort", "", 200, &adminv1.SteerRolloutRequest{Id: "r1", Verb: "abort"}},
 			{"actions/settle?ref=a:1&keep=sha256:1f", "", 200, &adminv1.SettleConflictRequest{Ref: "a:1", Keep: "sha256:1f"}},
 			{"actions/allow?ref=a:1+b:2", "", 200, &adminv1.AllowDeletionsRequest{Refs: []string{"a:1", "b:2"}}},
@@ -226,6 +228,10 @@ func acting(t *testing.T, b *browser.Browser) {
 		at("rollout", "/rollout/k3x9q2mzpa", pageSays(markup)+` && document.querySelector('[data-verb=retry]')`)
 		open("retry")
 		sure(city)
+		open("skip")
+		sure(`"skip"`)
+		open("abort")
+		sure(`"abort"`)
 		at("conflicts", "/conflicts", `document.querySelectorAll('[data-verb]').length === 4`)
 		open("settle")
 		sure("sha256:3f9a")

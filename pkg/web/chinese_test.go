@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/dop251/goja"
 
@@ -309,7 +310,8 @@ func TestChinese_Quoted(t *testing.T) {
 	for _, c := range []struct{ text, instead, want string }{
 		{"paused by chen: the fair is open; resume on Monday", "", "由 chen 暂停：“the fair is open; resume on Monday”"},
 		{"something new happened", "", "原文：“something new happened”"},
-		{"shop/web:1: something new happened; next attempt at 14:02:11 UTC", "镜像本身有误", "shop/web:1：镜像本身有误；下次重试：14:02:11 UTC"},
+		{"shop/web:1: something new happened; next attempt at 14:02:11 UTC", "镜像本身有误", "shop/web:1：镜像本身有误；下次重试：" +
+			time.Now().Truncate(24*time.Hour).Add(14*time.Hour+2*time.Minute+11*time.Second).Format(time.TimeOnly)},
 		{"the registry rejects the request (it has a bad day)", "", "镜像仓库拒绝该请求（“it has a bad day”）"},
 		{"put tag team/a:1: 10.0.0.1:443: no route to host", "", "设置标签 team/a:1：10.0.0.1:443：没有到该主机的路由"},
 		{"the certificate of the registry has expired", "", "镜像仓库的证书已过期"},

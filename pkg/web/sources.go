@@ -39,8 +39,12 @@ func sourceOf(name string, fabric Fabric) source {
 		return treeSource(fabric)
 	case kind == "rollouts" && !named:
 		return func(ctx context.Context, f *feed) error {
-			return fabric.Rollouts(ctx, &adminv1.RolloutsRequest{Watch: true}, func(r *adminv1.RolloutsResponse) error {
+			req := &adminv1.RolloutsRequest{Watch: true, Regional: true}
+			return fabric.Rollouts(ctx, req, func(r *adminv1.RolloutsResponse) error {
 				p := parts{}
+				if len(r.GetRegional()) > 0 {
+					p.put(regionalKey, regionalPart(r.GetRegional()))
+				}
 				for _, x := range view.RolloutsOf(r).Rollouts {
 					p.put(x.ID, x)
 				}

@@ -336,7 +336,7 @@ func TestWords(t *testing.T) {
 	}
 	for key := range words {
 		prefix, _, _ := strings.Cut(key, ".")
-		if !used[key] && !strings.Contains(all.String(), `"`+key+`"`) && !slices.Contains([]string{"state", "theme", "nav", "then", "offline", "act", "ask"}, prefix) && !strings.HasPrefix(key, "rollout.gate.") && !strings.HasPrefix(key, "deletions.state.") {
+		if !used[key] && !strings.Contains(all.String(), `"`+key+`"`) && !slices.Contains([]string{"state", "theme", "nav", "then", "offline", "act", "ask", "regional"}, prefix) && !strings.HasPrefix(key, "rollout.gate.") && !strings.HasPrefix(key, "deletions.state.") {
 			t.Errorf("%s is used nowhere", key)
 		}
 	}

@@ -45,6 +45,7 @@ type View struct {
 	Width, Height int64
 	Dark          bool
 	Language      string // default en-US
+	Zone          string // such as Asia/Shanghai; default: the machine's
 }
 
 // Page is a tab. It records all errors from the start.
@@ -123,7 +124,8 @@ func (b *Browser) Open(t testing.TB, address string, v View) *Page {
 				Source: fmt.Sprintf("Object.defineProperty(navigator, 'language', {get: () => %q})",
 					v.Language),
 			})
-		return errors.Join(err, rerr, lerr, serr, merr, nerr)
+		_, zerr := chromedp.Call(ctx, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: v.Zone})
+		return errors.Join(err, rerr, lerr, serr, merr, nerr, zerr)
 	}), chromedp.Navigate(address))
 	return p
 }

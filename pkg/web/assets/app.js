@@ -15,6 +15,7 @@ import { conflictsPage, eventsPage, imagesPage } from "./pages-lists.js";
 import { linkPage, linksPage } from "./pages-links.js";
 import { command, link } from "./parts.js";
 import { unpublishedNote } from "./unpublished.js";
+import { zoneName } from "./zone.js";
 
 // Settings are stored in the browser if it allows that.
 const kept = {
@@ -83,6 +84,7 @@ function draw() {
   document.documentElement.dataset.theme = theme;
   document.title = page.title() + " · fanout";
   skip.textContent = t("skip");
+  swap(document.getElementById("zone"), t("zone", zoneName()));
   takeNamesFrom(live.get("tree"));
   bar();
   swap(notices, notes());
@@ -91,15 +93,15 @@ function draw() {
 }
 
 function bar() {
-  const age = live.heard ? (Date.now() - live.heard) / 1000 : 0, on = live.connected();
+  const on = live.connected() && !live.error("tree");
   const tab = (name, to) => h("a", { href: "#" + to, "aria-current": where === name ? "page" : undefined, "data-key": "nav " + name }, t("nav." + name));
   if (login === "out") return swap(top, h("span", { class: "brand" }, "fanout"), h("div", { class: "corner" }, settings()));
-  const status = !live.heard ? t("connecting") : on ? t("live") : t("stale", span(age));
+  const status = !live.heard ? t("connecting") : live.connected() ? t(on ? "live" : "notlive") : t("stale", span(live.age()));
   swap(top,
     h("a", { class: "brand", href: "#/", "data-key": "brand" }, "fanout"),
     h("nav", { "aria-label": t("nav") }, tab("tree", "/"), tab("images", "/images"), tab("rollouts", "/rollouts"), tab("links", "/links"), tab("conflicts", "/conflicts"), tab("events", "/events")),
     h("div", { class: "corner" },
-      h("span", { class: "status" }, user ? h("span", { class: "served" }, user) : null, me.site ? h("span", { class: "served" }, t("served", me.site)) : null, h("span", { class: "state " + (on ? "good" : "bad"), title: on ? t("live.label") : "" }, glyph(on ? "synced" : "degraded", 14), h("span", {}, status))),
+      h("span", { class: "status" }, user ? h("span", { class: "served" }, user) : null, me.site && live.connected() ? h("span", { class: "served" }, t("served", me.site)) : null, h("span", { class: "state " + (on ? "good" : "bad"), title: on ? t("live.label") : "" }, glyph(on ? "synced" : "degraded", 14), h("span", {}, status))),
       login && !withKey ? h("button", { type: "button", "data-do": "logout", "data-key": "logout", "aria-label": t("logout.label", user) }, t("logout")) : null,
       settings()));
 }
@@ -112,7 +114,7 @@ const settings = () => [
 // notes returns the notices above every page, such as a lost connection.
 function notes() {
   const out = [], groups = groupsOf(live.get("tree")), first = groups[0], error = live.error("tree");
-  if (live.heard && !live.connected()) out.push(h("p", { class: "callout" }, t(withKey ? "outdated.ui" : "outdated.age", span((Date.now() - live.heard) / 1000))));
+  if (live.heard && !live.connected()) out.push(h("p", { class: "callout" }, t(withKey && !live.streaming ? "outdated.ui" : "outdated.age", span(live.age()))));
   else if (error) out.push(h("p", { class: "callout" }, t("outdated", said(error.message))));
   if (teamsOmitted) out.push(h("p", { class: "callout" }, t("login.teams")));
   const limits = live.get("tree")?.get("!limits") || {};

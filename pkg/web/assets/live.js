@@ -2,6 +2,7 @@
 // breaks, the page keeps the last data and shows its age.
 
 const silence = 15000; // ms without a message after which the stream is considered broken; the agent sends one every 5 s
+const probeEvery = 1000, probeTimeout = 3000; // ms
 
 // key proves to "fanoutctl ui" that this is the browser that it has admitted. It is empty on the page of an agent.
 let key = "";
@@ -17,6 +18,11 @@ export class Live {
     this.offset = 0; // between the agent's clock and the browser's
     this.wait = 500;
     this.updates = 0;
+    this.streaming = false; // the stream has had a message since it last broke
+    this.opened = 0; // when the stream was last opened
+    this.answered = Date.now(); // when the agent last answered a probe
+    this.silent = false; // it has not answered the last probe
+    setTimeout(() => this.probe(), probeEvery);
     this.lost = undefined; // called when the connection is lost
     setInterval(() => this.check(), 1000);
     document.addEventListener("visibilitychange", () => this.visible());
@@ -25,7 +31,22 @@ export class Live {
   // now returns the agent's time in ms.
   now() { return Date.now() + this.offset; }
 
-  connected() { return this.source !== undefined && this.heard > 0 && Date.now() - this.heard < silence; }
+  connected() { return this.source !== undefined && this.streaming && !this.silent; }
+
+  // age returns the seconds since the last sign of life from the agent.
+  age() { return (Date.now() - (this.silent ? this.answered : this.heard)) / 1000; }
+
+  // probe asks the agent itself whether it is there. The stream stays open if the agent hangs, and "fanoutctl ui" continues
+  // it without an agent.
+  async probe() {
+    if (this.streaming && !document.hidden) {
+      const options = { headers: key ? { "Fanout-Key": key } : {}, signal: AbortSignal.timeout(probeTimeout) };
+      this.silent = await fetch("/api/v1/version", options).then((r) => r.text().then(() => r.status >= 500)).catch(() => true);
+      if (!this.silent) this.answered = Date.now();
+      this.changed();
+    }
+    setTimeout(() => this.probe(), probeEvery);
+  }
 
   // get returns the parts of a feed, or undefined before its first message.
   get(name) { return this.feeds.get(name)?.parts; }
@@ -54,6 +75,7 @@ export class Live {
     }
     const source = new EventSource("/api/v1/watch?" + query);
     this.source = source;
+    this.opened = Date.now();
     source.addEventListener("tick", (e) => {
       this.offset = Date.parse(JSON.parse(e.data).now) - Date.now();
       this.hear();
@@ -67,6 +89,7 @@ export class Live {
 
   hear() {
     this.heard = Date.now();
+    this.streaming = true;
     this.wait = 500;
     this.changed();
   }
@@ -89,6 +112,7 @@ export class Live {
   }
 
   broken() {
+    this.streaming = false;
     this.lost?.();
     this.source?.close();
     this.source = undefined;
@@ -100,7 +124,7 @@ export class Live {
   }
 
   check() {
-    if (this.source && this.heard > 0 && Date.now() - this.heard > silence) this.broken();
+    if (this.source && this.heard > 0 && Date.now() - Math.max(this.heard, this.opened) > silence) this.broken();
     this.changed();
   }
 

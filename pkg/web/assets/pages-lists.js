@@ -8,7 +8,7 @@ import { bytes, count, short, stamp, timeOfDay } from "./format.js";
 import { reasonName } from "./reasons.js";
 import { original, said } from "./sentences.js";
 import { t } from "./words.js";
-import { command, link, loading, refLink, section, table } from "./parts.js";
+import { command, image, link, loading, refLink, section, table } from "./parts.js";
 
 const mostImages = 500;
 
@@ -48,7 +48,7 @@ export function imagesPage(live) {
       if (doc.images.length === 0) return swap(out, h("p", { class: "calm-note" }, search.value ? t("images.none") : t("images.empty")));
       swap(out, table([t("ref"), t("ref.digest"), t("images.sites"), t("images.size"), t("images.revision"), t("images.published"), t("images.by")], doc.images.map((x) => [
         [refLink(x.ref), x.deleted ? h("span", { class: "tag" }, t("images.deleted")) : null, x.referrers > 0 ? h("span", { class: "quiet" }, " ", t("images.referrers", x.referrers)) : null],
-        [x.digest || !x.held ? h("code", {}, short(x.digest)) : t("ref.nothing"), x.held ? [" → ", h("code", {}, short(x.held))] : null], x.sites > 0 ? t("images.of", count(x.delivered), count(x.sites)) : "–", x.size > 0 ? bytes(x.size) : "–", count(x.revision), timeOfDay(x.publishedAt), [x.publishedBy, x.origin ? h("span", { class: "quiet" }, " ", t("images.at", x.origin)) : null]])),
+        [x.digest || !x.held ? image(x.digest, x.version) : t("ref.nothing"), x.held ? [" → ", image(x.held, x.heldVersion)] : null], x.sites > 0 ? t("images.of", count(x.delivered), count(x.sites)) : "–", x.size > 0 ? bytes(x.size) : "–", count(x.revision), timeOfDay(x.publishedAt), [x.publishedBy, x.origin ? h("span", { class: "quiet" }, " ", t("images.at", x.origin)) : null]])),
       doc.more ? h("p", { class: "quiet" }, t("images.more", mostImages)) : null);
     },
   };

@@ -4,11 +4,12 @@ import { h, s, stateWord, swap, glyph } from "./dom.js";
 import { Diagram } from "./diagram.js";
 import { counts, cut, groupsOf, sitesOf, withAbove } from "./fabric.js";
 import { severity, worst } from "./states.js";
-import { bytes, count, short, span, timeOfDay } from "./format.js";
+import { bytes, count, span, timeOfDay } from "./format.js";
 import { said } from "./sentences.js";
 import { t, stateName } from "./words.js";
-import { groupLink, loading, section, siteLink, table } from "./parts.js";
+import { groupLink, image, loading, section, siteLink, table, versionWord } from "./parts.js";
 import { rolloutCard } from "./pages-rollouts.js";
+import { regionalCard, regionalOf } from "./regional.js";
 import { rolloutsOf } from "./steering.js";
 import { reasonCell, unpublishedPush } from "./pages-why.js";
 import { unpublishedOf } from "./unpublished.js";
@@ -35,8 +36,8 @@ export function refPage(live, ref, go) {
       way.firstChild.textContent = t("ref.path");
       diagram.show(steps(groupsOf(live.get("tree")), sites));
       swap(late, notYet(sites, ref, live));
-      const rollouts = rolloutsOf(live, ref).slice(0, rolloutsListed);
-      swap(rest, rollouts.length > 0 ? section(t("rollouts.title"), h("ul", { class: "cards" }, rollouts.map(rolloutCard))) : null,
+      const rollouts = [...rolloutsOf(live, ref).map(rolloutCard), ...regionalOf(live, ref).map(regionalCard)].slice(0, rolloutsListed);
+      swap(rest, rollouts.length > 0 ? section(t("rollouts.title"), h("ul", { class: "cards" }, rollouts)) : null,
         matrix(sites, ref), all ? section(t("ref.all"), listOf(sites, ref, live)) : h("p", {}, h("button", { type: "button", "data-all": true, "data-key": "all" }, t("ref.more", count(sites.length)))));
     },
   };
@@ -49,7 +50,7 @@ export function summary(doc, sites) {
   const at = doc.ref.search(/[:@]/), saved = sites.reduce((n, x) => n + (x.bytesSaved || 0), 0);
   return [
     h("div", { class: "headline" }, h("h1", { class: "mono" }, doc.ref.slice(0, at), h("span", { class: "tagname" }, doc.ref.slice(at)))),
-    h("p", { class: "sum" }, doc.digest || doc.held ? h("code", { class: "digest" }, doc.digest || t("ref.nothing"), doc.held ? " → " + doc.held : "") : h("span", {}, t("ref.deleted")), " ", h("span", { class: "quiet" }, t("ref.revision", count(doc.revision)))),
+    h("p", { class: "sum" }, doc.digest || doc.held ? h("code", { class: "digest" }, versionWord(doc.version), doc.digest || t("ref.nothing"), doc.held ? [" → ", versionWord(doc.heldVersion), doc.held] : "") : h("span", {}, t("ref.deleted")), " ", h("span", { class: "quiet" }, t("ref.revision", count(doc.revision)))),
     h("div", { class: "chips" }, h("span", { class: "big" }, t("ref.delivered", count(done), count(wanted.length))), counts(sites).map(([state, n]) => h("span", { class: "chip" }, stateWord(state, stateName(state)), h("b", {}, count(n)))),
       left > 0 ? h("span", { class: "chip" }, t("left", bytes(left))) : null, saved > 0 ? h("span", { class: "chip" }, t("saved", bytes(saved))) : null),
   ];
@@ -111,12 +112,20 @@ export function notYet(sites, ref, live) {
   return [late.length > 0 ? some("ref.list", late) : bare.length > 0 ? null : h("p", { class: "calm-note" }, glyph("delivered"), " ", t("ref.allthere")), bare.length > 0 ? some("ref.noplatform", bare) : null];
 }
 
+// shownAt names the image at a site. For a site that does not answer, it is the one from its last report.
+function shownAt(x) {
+  const digest = x.digest || x.lastDigest;
+  if (!digest && (x.lastUnknown || x.state === "unknown")) return h("span", { class: "quiet" }, "?");
+  return [digest ? image(digest, x.version) : h("span", { class: "quiet" }, t("ref.nothing")),
+    x.lastSeen ? h("div", { class: "quiet" }, t("ref.asof", timeOfDay(x.lastSeen))) : null];
+}
+
 function listOf(sites, ref, live, most = Infinity) {
   const sorted = [...sites].sort((a, b) => (severity[b.state] ?? 5) - (severity[a.state] ?? 5) || byPlace(a, b));
   const ifSaved = sites.some((x) => x.bytesSaved > 0) ? (cell) => [cell] : () => [];
   const received = (x) => [x.bytesReceived > 0 ? bytes(x.bytesReceived) : "–", x.bytesSaved > 0 ? h("div", { class: "quiet" }, t("saved", bytes(x.bytesSaved))) : null];
   return table([t("site"), t("site.state"), t("ref.shows"), ...ifSaved(t("ref.received")), t("ref.left"), t("ref.since"), t("ref.next"), t("ref.why")], sorted.slice(0, most).map((x) => [
     [siteLink(x), x.registryRef ? h("div", {}, h("code", { class: "quiet" }, x.registryRef)) : null], stateWord(x.state, stateName(x.state)),
-    x.digest ? h("code", {}, short(x.digest)) : h("span", { class: "quiet" }, x.state === "unknown" ? "?" : t("ref.nothing")), ...ifSaved(received(x)), x.bytesLeft > 0 ? bytes(x.bytesLeft) : "–", timeOfDay(x.since) || "–",
+    shownAt(x), ...ifSaved(received(x)), x.bytesLeft > 0 ? bytes(x.bytesLeft) : "–", timeOfDay(x.since) || "–",
     x.nextAttempt ? [timeOfDay(x.nextAttempt), " ", h("span", { class: "quiet" }, t("ref.attempts", x.attempts))] : "–", reasonCell(x, x.site, ref, live)]));
 }

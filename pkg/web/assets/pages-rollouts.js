@@ -6,10 +6,12 @@ import { kindOf, severity } from "./states.js";
 import { hint } from "./actions.js";
 import { finder } from "./finder.js";
 import { clock, fullName, moment, nameOf, short, span, stamp, timeOfDay } from "./format.js";
+import { groupsOf } from "./fabric.js";
+import { regionalCard, regionalOf } from "./regional.js";
 import { said } from "./sentences.js";
 import { t, stateName } from "./words.js";
-import { over, retry, rolloutName, rolloutsOf, steer, verbOf } from "./steering.js";
-import { command, facts, groupLink, loading, refLink, section, siteLink, table, withCommands } from "./parts.js";
+import { over, retry, rolloutName, rolloutsOf, skip, sourceTag, steer, verbOf } from "./steering.js";
+import { command, facts, groupLink, image, loading, refLink, section, siteLink, table, withCommands } from "./parts.js";
 
 const manyGroups = 18; // with this many groups, a wave shows marks, and names only groups that are not done
 
@@ -27,8 +29,10 @@ export function rolloutsPage(live) {
     tools.el.hidden = all.length === 0;
     swap(head, h("div", { class: "headline" }, h("h1", {}, t("rollouts.title"))),
       error ? h("p", { class: "callout" }, error.code === "FailedPrecondition" ? t("rollouts.hq") : said(error.message)) : null);
+    const regional = regionalOf(live), belowHeadquarters = groupsOf(live.get("tree"))[0]?.tier > 0;
+    if (regional.length > 0) return swap(out, h("p", { class: "quiet" }, t("regional.about")), h("ul", { class: "cards" }, regional.map(regionalCard)));
     swap(out, !live.get("rollouts") ? loading() : list.length > 0 || error ? h("ul", { class: "cards" }, list.map(rolloutCard))
-      : h("p", { class: "calm-note" }, all.length > 0 ? t("tree.search.none") : withCommands(t("rollouts.none"))));
+      : h("p", { class: "calm-note" }, all.length > 0 ? t("tree.search.none") : withCommands(t(belowHeadquarters ? "regional.none" : "rollouts.none"))));
   }
   return { feeds: ["tree", "rollouts"], title: () => t("rollouts.title"), el: h("div", { class: "page" }, head, tools.el, out), key: tools.key, update };
 }
@@ -53,7 +57,7 @@ export function rolloutPage(live, id) {
       const waves = pick("w/").map((w, i) => ({ ...w, heardAt: w.heardAt, groups: pick(`g/${String(i).padStart(3, "0")}/`) }));
       swap(head, header(r), steering(r));
       swap(rest, section(t("rollout.waves"), timeline(r, waves, live)),
-        section(t("rollout.receipt"), receipt(pick("s/"))), section(t("rollout.history"), h("ol", { class: "steps" }, pick("t/").reverse().map((x) => h("li", {}, h("time", {}, timeOfDay(x.at)), h("span", {}, said(x.text)), h("span", { class: "quiet" }, x.actor))))));
+        section(t("rollout.receipt"), receipt(r, pick("s/"))), section(t("rollout.history"), h("ol", { class: "steps" }, pick("t/").reverse().map((x) => h("li", {}, h("time", {}, timeOfDay(x.at)), h("span", {}, said(x.text)), h("span", { class: "quiet" }, x.actor))))));
     },
   };
 }
@@ -61,14 +65,14 @@ export function rolloutPage(live, id) {
 const header = (r) => [
   h("div", { class: "headline" }, h("h1", {}, t("rollout.title", r.id)), stateWord(r.phase, stateName(r.phase))),
   r.reason && !verbOf[r.phase] ? h("p", { class: "reason" }, said(r.reason)) : null,
-  facts([[t("rollout.release"), r.release ? [h("strong", {}, rolloutName(r)), r.release.notes ? h("div", { class: "notes" }, r.release.notes) : null] : null], [t("rollout.moves"), r.refs.map((x) => h("div", {}, refLink(x.ref), " → ", h("code", {}, short(x.digest)), x.source !== x.ref ? h("span", { class: "quiet" }, " ", t("rollout.from", x.source)) : null))],
+  facts([[t("rollout.release"), r.release ? [h("strong", {}, rolloutName(r)), r.release.notes ? h("div", { class: "notes" }, r.release.notes) : null] : null], [t("rollout.moves"), r.refs.map((x) => h("div", {}, refLink(x.ref), " → ", image(x.digest, sourceTag(x)), x.source !== x.ref ? h("span", { class: "quiet" }, " ", t("rollout.from", x.source)) : null))],
     [t("rollouts.started"), stamp(r.started)], [t("rollouts.ended"), r.ended ? stamp(r.ended) : null], [t("rollout.plan"), r.plan || "–"], [t("images.by"), r.actor], [t("rollout.nowave"), r.withoutWave?.map((g) => h("div", {}, groupLink(g)))]]),
   r.settled ? h("p", { class: "quiet" }, t("rollout.settled")) : null, r.supersededBy ? h("p", { class: "quiet" }, t("rollout.superseded", r.supersededBy)) : null,
 ];
 
 // steering shows whom the rollout waits for, and the buttons. Readers who lack the one that continues it get the command.
 function steering(r) {
-  const verb = verbOf[r.phase], buttons = ["approve", "reject", "pause", "resume", "rollback"].map((v) => steer(v, r));
+  const verb = verbOf[r.phase], buttons = ["approve", "reject", "pause", "resume", "abort", "rollback"].map((v) => steer(v, r));
   return h("div", { class: verb ? "steering callout" : "steering" }, verb ? h("p", {}, h("b", {}, t(verb === "approve" ? "rollout.needs.approve" : "rollout.needs.resume")), " ", said(r.reason)) : null,
     h("p", { class: "buttons" }, buttons, verb && !steer(verb, r) ? command(`fanoutctl rollout ${verb} ${r.id}`) : null), r.settled ? null : hint());
 }
@@ -84,9 +88,9 @@ function wave(r, w, number, start, end, live) {
   const [done, back] = ["succeeded", "rolled-back"].map((phase) => w.groups.filter((g) => g.phase === phase).length);
   return h("li", { class: "wave " + kindOf(w.phase) + (current ? " current" : "") },
     h("div", { class: "wave-head" }, glyph(w.phase, 20), h("h3", {}, w.name), h("span", { class: "state " + kindOf(w.phase) }, stateName(w.phase)), h("span", { class: "quiet" }, back > 0 ? t("rollout.groups.back", back, w.groups.length) : t("rollout.groups", done, w.groups.length)), soak(r, w, live)),
-    bar(w, start, end, live), w.reason ? h("p", { class: "reason" }, said(w.reason)) : null, groups(w, (g) => retry(r, number, g)),
+    bar(w, start, end, live), w.reason ? h("p", { class: "reason" }, said(w.reason)) : null, groups(w, (g) => [retry(r, number, g), skip(r, number, g)]),
     h("ul", { class: "notes" }, w.gates.map((g) => h("li", {}, stateWord(g.result, t("rollout.gate", t("rollout.gate." + g.kind), t("rollout.gate." + g.when), stateName(g.result))), g.url ? [" ", h("code", {}, g.url)] : null, metric(g.metric, g.detail), g.by ? " · " + t("rollouts.by", g.by) : null, g.skipped ? " · " + t("rollout.skipped", said(g.skipped)) : null, g.detail ? h("span", { class: "quiet" }, " ", said(g.detail)) : null)),
-      w.window ? h("li", {}, h("code", {}, w.window.join(", ")), " ", w.windowNext ? (moment(w.windowNext).getTime() <= live.now() ? t("rollout.window.open") : t("rollout.window.next", stamp(w.windowNext))) : t("rollout.window.never")) : null,
+      w.window ? h("li", {}, h("code", {}, w.window.join(", ")), ` (${w.windowZone}) `, w.windowNext ? (moment(w.windowNext).getTime() <= live.now() ? t("rollout.window.open") : t("rollout.window.next", stamp(w.windowNext))) : t("rollout.window.never")) : null,
       h("li", { class: "quiet" }, t("rollout.limits", w.maxConcurrent, w.maxFailures, t("then." + w.onFailure), t(w.needsCanary ? "offline.canary" : "offline." + w.onOffline)), w.deadlineSeconds > 0 ? " · " + t("rollout.deadline", span(w.deadlineSeconds)) : null)));
 }
 
@@ -124,13 +128,15 @@ function groups(w, button) {
   const chip = (g) => h("li", { class: "groupchip " + kindOf(g.phase) }, glyph(g.phase), groupLink(g.group), h("span", { class: "quiet" }, stateName(g.phase)), g.reason ? h("span", { class: "why" }, said(g.reason)) : null, button(g));
   const sorted = [...w.groups].sort((a, b) => (severity[b.phase] ?? 5) - (severity[a.phase] ?? 5) || (a.group < b.group ? -1 : 1));
   if (sorted.length <= manyGroups) return h("ul", { class: "groupchips" }, sorted.map(chip));
+  const inPhase = (...phases) => sorted.filter((g) => phases.includes(g.phase));
   return [h("div", { class: "cells" }, sorted.map((g) => h("a", { class: "cell", href: "#/group/" + encodeURI(g.group), "aria-label": t("ref.cell", fullName(g.group), stateName(g.phase)), title: nameOf(g.group) + " · " + stateName(g.phase), "data-key": "g " + g.group }, glyph(g.phase, 18)))),
-    h("ul", { class: "groupchips" }, sorted.filter((g) => ["failed", "offline", "skipped"].includes(g.phase)).slice(0, manyGroups).map(chip))];
+    h("ul", { class: "groupchips" }, [...inPhase("failed", "offline", "skipped"), ...inPhase("running", "staging", "rolling-back")].slice(0, manyGroups).map(chip))];
 }
 
-function receipt(sites) {
+function receipt(r, sites) {
+  const version = (x) => x.version || sourceTag(r.refs.find((y) => y.ref === x.ref && y.digest === x.digest));
   if (sites.length === 0) return h("p", { class: "quiet" }, t("none"));
   const sorted = [...sites].sort((a, b) => (severity[b.state] ?? 5) - (severity[a.state] ?? 5) || (a.group < b.group ? -1 : 1));
   return table([t("site"), t("ref"), t("site.state"), t("ref.shows"), t("time"), t("ref.why")], sorted.slice(0, 200).map((x) => [
-    siteLink(x), h("span", { class: "mono" }, x.ref), stateWord(x.state, stateName(x.state)), x.digest ? h("code", {}, short(x.digest)) : "–", timeOfDay(x.time) || "–", said(x.reason) || "–"]));
+    siteLink(x), h("span", { class: "mono" }, x.ref), stateWord(x.state, stateName(x.state)), x.digest ? image(x.digest, version(x)) : "–", timeOfDay(x.time) || "–", said(x.reason) || "–"]));
 }

@@ -6,7 +6,7 @@ import { ago, bytes, count, groupName, short, stamp, timeOfDay } from "./format.
 import { causeWords } from "./causes.js";
 import { answered, fixOf, original, reasonOf, said } from "./sentences.js";
 import { language, t, stateName } from "./words.js";
-import { groupLink, link, loading, refLink, section, whyLink, withCommands } from "./parts.js";
+import { groupLink, link, loading, refLink, section, versionWord, whyLink, withCommands } from "./parts.js";
 import { over, rolloutsOf } from "./steering.js";
 
 const justAsked = 5000; // ms during which a requested blob may have no data yet
@@ -22,7 +22,7 @@ export function whyPage(live, site, ref) {
       inEnglish(english, doc);
       if (!doc) { swap(way); return swap(head, title, told || loading()); }
       swap(head, title, told, h("p", { class: "answer" }, answered(doc.answer, causeWords(doc)?.[0])), doing(fixOf(doc)), h("p", {}, pageFor({ ...doc, group: doc.hops.at(-1)?.group }, activeRollout(live, ref))),
-        doc.digest ? h("p", { class: "sum" }, h("code", { class: "digest" }, doc.digest), " ", h("span", { class: "quiet" }, t("ref.revision", count(doc.revision)))) : null,
+        doc.digest ? h("p", { class: "sum" }, h("code", { class: "digest" }, versionWord(doc.version), doc.digest), " ", h("span", { class: "quiet" }, t("ref.revision", count(doc.revision)))) : null,
         (doc.unpublished || []).map(unpublishedPush), doc.notes.map((n) => h("p", { class: "quiet" }, said(n))));
       swap(way, section(t("why.way"), h("ol", { class: "hops" }, doc.hops.map((x) => h("li", {}, h("div", { class: "hop" },
         stateWord(x.state, stateName(x.state)), h("b", {}, groupLink(x.group)), x.site ? link("/site/" + x.site, x.site) : null, h("span", { class: "quiet" }, x.revision < x.want ? t("why.behind", count(x.revision), count(x.want)) : t("ref.revision", count(x.revision)))),

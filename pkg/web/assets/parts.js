@@ -1,7 +1,7 @@
 // Elements that several pages use.
 
 import { h, s } from "./dom.js";
-import { groupName } from "./format.js";
+import { groupName, short } from "./format.js";
 import { t } from "./words.js";
 
 export const link = (to, ...text) => h("a", { href: "#" + encodeURI(to) }, text);
@@ -11,6 +11,10 @@ export const refLink = (ref) => h("a", { href: "#/ref/" + encodeURI(ref), class:
 export const whyLink = (site, ref) => h("a", { href: "#/why/" + encodeURI(site + "/" + ref), class: "more", "data-key": "why " + site + " " + ref }, t("why.link.label"));
 export const loading = () => h("p", { class: "quiet", role: "status" }, t("loading"));
 export const section = (title, ...children) => h("section", {}, h("h2", {}, title), children);
+
+// image names an image by its version, if that is known, and the start of its digest.
+export const image = (digest, version) => [versionWord(version), h("code", { class: version ? "quiet" : undefined, title: digest }, short(digest))];
+export const versionWord = (version) => (version ? [h("b", { class: "version" }, version), " "] : null);
 
 // command shows a command with a button that copies it.
 export const command = (text) => h("span", { class: "command" }, h("code", {}, text),

@@ -7,6 +7,7 @@ import { failures } from "./failures.js";
 import { fixes } from "./fixes.js";
 import { summaries } from "./summaries.js";
 import { language, stateName } from "./words.js";
+import { inLocalZone } from "./zone.js";
 
 const zh = [
   // rollouts: steps and reasons
@@ -609,14 +610,15 @@ let told; // how many texts tell has translated for said; a text with more parts
 // said returns what an agent said in the language of the page. Names stay. Words that have no translation, such as those
 // of a person or of another program, are quoted; if they describe a problem, instead is said, which is known of it.
 export function said(text, instead) {
-  if (language() !== "zh" || !text) return text;
+  if (!text) return text;
+  if (language() !== "zh") return inLocalZone(text);
   told = 0;
   const found = tell(text);
   if (kept.size > mostKept || told > mostTold) { // parts of a text that was given up may mean something in another one
     kept.clear();
     kept.set(text, found);
   }
-  return quoted(found.own, instead);
+  return inLocalZone(quoted(found.own, instead));
 }
 
 // answered is said for an answer, which has one or more sentences.

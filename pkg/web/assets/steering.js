@@ -9,12 +9,15 @@ export const over = new Set(["succeeded", "failed", "aborted", "rolled-back"]);
 // verbOf maps phases of a rollout that wait for a person to the command that continues it.
 export const verbOf = { "awaiting-approval": "approve", paused: "resume" };
 
+const goesBack = (r) => [r.phase, r.resumePhase].includes("rolling-back");
+
 // fits reports whether a rollout's state allows a verb.
 function fits(verb, r) {
   switch (verb) {
     case "approve": case "reject": return r.phase === "awaiting-approval";
     case "resume": return r.phase === "paused";
     case "pause": return !over.has(r.phase) && r.phase !== "paused" && r.phase !== "rolling-back";
+    case "abort": return !over.has(r.phase);
     default: return !r.settled && r.phase !== "rolling-back" && r.phase !== "rolled-back";
   }
 }
@@ -29,19 +32,32 @@ export function taken(r) {
 
 // rolloutName names a rollout by its release file, or else by its refs and the versions that they get.
 export const rolloutName = (r) => (r.release ? r.release.name + " " + r.release.version : r.refs.map((x) => x.ref + version(x)).join(", "));
+// sourceTag returns the tag from which a ref was promoted, unless that is the ref's own tag.
+export const sourceTag = (x) => (x?.source && tagOf(x.source) !== tagOf(x.ref) && !x.source.includes("@") ? tagOf(x.source) : "");
+const tagOf = (ref) => ref.slice(ref.lastIndexOf(":") + 1);
 const version = (x) => (x.source && x.source !== ":" && x.source !== x.ref ? ` (${x.source.replace(x.ref.replace(/[^:]*$/, ""), "")})` : "");
 
 // steer returns the button for a verb, or null if the rollout's state or the reader's roles do not allow it.
 export function steer(verb, r) {
-  const state = verb === "pause" || verb === "rollback" ? undefined : r.waveNumber + " " + r.since; // the next gate is another question
-  const question = t("ask." + verb, r.id + " · " + rolloutName(r), r.wave) + (verb === "rollback" ? taken(r).join("") : "");
+  const ask = verb === "abort" && goesBack(r) ? "ask.abort.back" : "ask." + verb;
+  const state = ["pause", "rollback", "abort"].includes(verb) ? ask : r.waveNumber + " " + r.since; // the next gate is another question
+  const question = t(ask, r.id + " · " + rolloutName(r), r.wave) + (verb === "rollback" ? taken(r).join("") : "");
   return fits(verb, r) ? action(verb, { rollout: r.id, state }, question) : null;
 }
 
 // retry returns the button for a group of the wave with this number, or null.
-export const retry = (r, number, g) => ((g.phase === "failed" || g.phase === "skipped") && number >= r.waveNumber && !over.has(r.phase) && ![r.phase, r.resumePhase].includes("rolling-back")
+export const retry = (r, number, g) => ((g.phase === "failed" || g.phase === "skipped") && number >= r.waveNumber && !over.has(r.phase) && !goesBack(r)
   ? action("retry", { rollout: r.id, group: g.group }, t("ask.retry", fullName(g.group), r.id)) : null);
 
+// skip returns the button that lets a rollout continue without a group of the wave with this number, or null.
+export function skip(r, number, g) {
+  const finished = ["succeeded", "rolled-back", "skipped"].includes(g.phase);
+  const awaited = goesBack(r) ? g.phase !== "pending" : number >= r.waveNumber;
+  if (over.has(r.phase) || finished || !awaited) return null;
+  const ask = goesBack(r) ? "ask.skip.back" : "ask.skip";
+  return action("skip", { rollout: r.id, group: g.group, state: ask }, t(ask, fullName(g.group), r.id));
+}
+
 // rolloutsOf returns the rollouts of a ref, or all, newest first.
-export const rolloutsOf = (live, ref) => [...(live.get("rollouts") || [])].filter(([k, r]) => k !== "!" && (!ref || r.refs.some((x) => x.ref === ref)))
+export const rolloutsOf = (live, ref) => [...(live.get("rollouts") || [])].filter(([k, r]) => !k.startsWith("!") && (!ref || r.refs.some((x) => x.ref === ref)))
   .map(([, r]) => r).sort((a, b) => Date.parse(b.started) - Date.parse(a.started));
