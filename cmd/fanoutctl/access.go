@@ -101,7 +101,8 @@ var actions = map[string]string{
 	"seed export": "ReadSeed", "seed import": "ImportSeed",
 	"token create": "CreateToken", "token create --user": "CreateToken", "token delete": "DeleteToken",
 	"clock accept": "AcceptClock", "epoch accept": "AcceptEpoch",
-	"audit": "Calls", "catalog save": "SaveCatalog", "catalog restore": "RestoreCatalog", "catalog adopt": "RestoreCatalog",
+	"audit": "Calls", "bug-report": "BugReport",
+	"catalog save": "SaveCatalog", "catalog restore": "RestoreCatalog", "catalog adopt": "RestoreCatalog",
 }
 
 // verbOf returns what a command needs in a group.

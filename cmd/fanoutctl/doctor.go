@@ -13,27 +13,32 @@ import (
 func (a *app) doctorCommand() *cobra.Command {
 	req := &adminv1.DoctorRequest{}
 	cmd := &cobra.Command{
-		Use:   "doctor",
-		Short: "Check the group for problems and show how to fix them",
+		Use:   "doctor [SITE | GROUP]",
+		Short: "Check a group or a site for problems and show how to fix them",
 		Long: `Check the agent and all other members of its group that can be reached: configuration, quorum,
 clocks, certificates, free disk space, parents, and permissions at the registry. Permissions are
 tested in the repository fanout/doctor. Each problem is shown with its fix.
+
+With SITE, check only that site. With GROUP, check all its members. Both may be below the agent's
+group, and need no open port. A site that can't be asked has one failed check that says why.
 
 On a terminal, failed checks come first, and checks that are ok are only counted; --all lists them.
 Piped output, JSON and YAML are always complete.
 
 Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		Example: `  fanoutctl doctor
+  fanoutctl doctor sz-a
   fanoutctl doctor -o json | jq '.sites[] | {site, checks: [.checks[] | select(.state != "ok")]}'`,
-		Args:              noArgs,
-		ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		Args: func(cmd *cobra.Command, given []string) error {
+			if req.GetHere() {
+				return args(0, 0, "no SITE with --here")(cmd, given)
+			}
+			return args(0, 1, "at most one SITE or GROUP")(cmd, given)
+		},
+		ValidArgsFunction: a.completeSites(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				doc := &view.Doctor{SchemaVersion: view.SchemaVersion, Sites: []view.CheckedSite{}}
-				err := client.Each(ctx, client.Silence, c.Doctor, req, func(r *adminv1.DoctorResponse) error {
-					doc.Add(r)
-					return nil
-				})
+				doc, err := runChecks(ctx, c, req, args)
 				if err != nil {
 					return err
 				}
@@ -50,4 +55,20 @@ Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 	cmd.Flags().BoolVar(&req.Here, "here", false, "check only this agent, not the other members of its group")
 	a.foldFlag(cmd, "show the checks that are ok too")
 	return cmd
+}
+
+// runChecks checks the site or the group that args names, or else the agent's own group.
+func runChecks(ctx context.Context, c *client.Client, req *adminv1.DoctorRequest, args []string) (*view.Doctor, error) {
+	doc := &view.Doctor{SchemaVersion: view.SchemaVersion, Sites: []view.CheckedSite{}}
+	if len(args) == 0 {
+		return doc, client.Each(ctx, client.Silence, c.Doctor, req, func(r *adminv1.DoctorResponse) error {
+			doc.Add(r)
+			return nil
+		})
+	}
+	resp, err := client.Call(ctx, c.Examine, &adminv1.ExamineRequest{Site: args[0]})
+	for _, r := range resp.GetSites() {
+		doc.Add(r)
+	}
+	return doc, err
 }

@@ -28,3 +28,19 @@ func TestDoctorExit(t *testing.T) {
 		}
 	}
 }
+
+func TestDoctorSite(t *testing.T) {
+	server := onSocket(t, &fake{examine: func(req *adminv1.ExamineRequest) *adminv1.ExamineResponse {
+		checks := []*adminv1.Check{{Name: "disk", State: "fail", Mend: "free space"}}
+		return &adminv1.ExamineResponse{Sites: []*adminv1.DoctorResponse{{Site: req.GetSite(), Checks: checks}}}
+	}})
+	if r := runCtl(t, "--server", server, "doctor", "sz-a"); r.code != 1 || !strings.Contains(r.out, "sz-a, disk: free space") {
+		t.Errorf("%+v", r)
+	}
+	if r := runCtl(t, "--server", server, "doctor", "sz-a", "--here"); r.code != 2 {
+		t.Errorf("with --here: %+v", r)
+	}
+	if r := runCtl(t, "--server", onSocket(t, &fake{}), "doctor", "sz-a"); r.code != 1 || r.out != "" {
+		t.Errorf("at an older agent: %+v", r)
+	}
+}

@@ -208,7 +208,7 @@ func TestFailover_OtherChangesAreSentOnce(t *testing.T) {
 func TestFailover_OneAgent(t *testing.T) {
 	inTrio(t, func(g *trio) {
 		g.a.link.Cut()
-		for _, command := range []string{"clock accept", "doctor --here"} {
+		for _, command := range []string{"clock accept", "doctor --here", "bug-report"} {
 			contains(g.t, g.run(exitFailed, command).err, g.a.addr, "set --server to "+g.b.addr)
 		}
 		g.run(exitFailed, "tree --server "+g.a.addr)

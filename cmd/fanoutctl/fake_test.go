@@ -57,6 +57,9 @@ type fake struct {
 	top    func() (*adminv1.TopResponse, error)
 	doctor func(*adminv1.DoctorRequest, grpc.ServerStreamingServer[adminv1.DoctorResponse]) error
 
+	examine   func(*adminv1.ExamineRequest) *adminv1.ExamineResponse
+	bugReport func(*adminv1.BugReportRequest, grpc.ServerStreamingServer[adminv1.BugReportResponse]) error
+
 	start       func(*adminv1.StartRolloutRequest) (*adminv1.StartRolloutResponse, error)
 	rollouts    func(*adminv1.RolloutsRequest, grpc.ServerStreamingServer[adminv1.RolloutsResponse]) error
 	steer       func(*adminv1.SteerRolloutRequest) (*adminv1.SteerRolloutResponse, error)
@@ -180,6 +183,20 @@ func (f *fake) Top(context.Context, *adminv1.TopRequest) (*adminv1.TopResponse, 
 		return nil, unimplemented()
 	}
 	return f.top()
+}
+
+func (f *fake) Examine(ctx context.Context, r *adminv1.ExamineRequest) (*adminv1.ExamineResponse, error) {
+	if f.examine == nil {
+		return f.UnimplementedAdminServiceServer.Examine(ctx, r)
+	}
+	return f.examine(r), nil
+}
+
+func (f *fake) BugReport(r *adminv1.BugReportRequest, s grpc.ServerStreamingServer[adminv1.BugReportResponse]) error {
+	if f.bugReport == nil {
+		return f.UnimplementedAdminServiceServer.BugReport(r, s)
+	}
+	return f.bugReport(r, s)
 }
 
 func (f *fake) Doctor(r *adminv1.DoctorRequest, s grpc.ServerStreamingServer[adminv1.DoctorResponse]) error {

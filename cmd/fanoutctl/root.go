@@ -76,6 +76,7 @@ func (a *app) commands() []commandGroup {
 		{"Status Commands:", []*cobra.Command{a.describeCommand(), a.topCommand(), a.linksCommand(), a.imagesCommand(), a.eventsCommand()}},
 		{"Troubleshooting Commands:", []*cobra.Command{
 			a.doctorCommand(), a.verifyCommand(), a.diffCommand(), a.shadowCommand(), a.conflictsCommand(), a.deletionsCommand(),
+			a.bugReportCommand(),
 		}},
 		{"Administration Commands:", []*cobra.Command{
 			a.initCommand(), a.memberCommand(), a.groupCommand(), a.backupCommand(), a.catalogCommand(), a.epochCommand(),

@@ -139,7 +139,9 @@ func runAgent(ctx context.Context, stderr io.Writer, file, level string) error {
 	}
 	defer tracer.Close()
 	service := findSystemd(logger, "site "+cfg.Site+" of group "+cfg.Group)
-	a, err := agent.NewSupervisor(cfg, agent.Options{Version: version, Logger: logger, Tracer: tracer, Configuration: configFile(file)})
+	a, err := agent.NewSupervisor(cfg, agent.Options{
+		Version: version, Logger: logger, Tracer: tracer, Configuration: configFile(file), ProfileCPU: true,
+	})
 	if err != nil {
 		return service.explain(err)
 	}

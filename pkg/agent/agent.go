@@ -54,6 +54,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/bugreport"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
@@ -91,6 +92,8 @@ type Options struct {
 	Tracer *tracing.Tracer
 	// Env replaces the network, the disks and the randomness of the machine in tests; nil: the real ones.
 	Env *env.Env
+	// ProfileCPU lets bug reports use the CPU profiler, of which a process has only one.
+	ProfileCPU bool
 }
 
 // Agent runs one site. Make it with New, then call Run once. Its fields must not be changed.
@@ -114,6 +117,8 @@ type Agent struct {
 	// From the configuration and the data directory: see load.
 	opts          Options
 	env           *env.Env
+	log           *bugreport.Log                  // the latest lines of Logger
+	lastReload    atomic.Pointer[config.Config]   // see activeConfig
 	Login         *login.Provider                 // nil: people can't log in
 	httpCert      atomic.Pointer[tls.Certificate] // nil: http.listen has no TLS
 	trust         tree.Trust                      // the keys for signed records
@@ -192,7 +197,7 @@ func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
 	if err := setup.Check(cfg, false); err != nil { // first, so that a start refuses nothing that --check accepts
 		return nil, err
 	}
-	a := emptyAgent(cfg, opts)
+	a := emptyAgent(cfg, opts, new(bugreport.Log))
 	if a.Identity, err = setup.LoadIdentity(a.env, cfg, false, a.Logger); err != nil {
 		return nil, err
 	}
@@ -203,15 +208,15 @@ func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
 	return a, nil
 }
 
-func siteLogger(cfg *config.Config, opts Options) *slog.Logger {
-	return cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)).With("site", cfg.Site, "group", cfg.Group)
+func siteLogger(cfg *config.Config, opts Options, log *bugreport.Log) *slog.Logger {
+	return log.Tee(cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)).With("site", cfg.Site, "group", cfg.Group))
 }
 
-func emptyAgent(cfg *config.Config, opts Options) *Agent {
+func emptyAgent(cfg *config.Config, opts Options, log *bugreport.Log) *Agent {
 	return &Agent{
-		Config: cfg, Version: opts.Version, Logger: siteLogger(cfg, opts), Metrics: prometheus.NewRegistry(), Tracer: opts.Tracer,
+		Config: cfg, Version: opts.Version, Logger: siteLogger(cfg, opts, log), Metrics: prometheus.NewRegistry(), Tracer: opts.Tracer,
 		opts: opts, env: opts.Env.OrReal(), Counts: telemetry.NewCounts(), queue: queue.NewQueue(), Checks: local.NewChecks(),
-		report: wait.NewNotifier(), reloaded: wait.NewNotifier(), serving: make(chan struct{}),
+		report: wait.NewNotifier(), reloaded: wait.NewNotifier(), serving: make(chan struct{}), log: log,
 	}
 }
 

@@ -94,9 +94,15 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 			Overview: a.overview, Explainer: a.explainer,
 			Look: publishing.LookAt, Publish: publishing.PublishAt,
 		}
+		sites := &admin.SiteHandlers{
+			Base: base, AgentVersion: a.Version, Auditor: a.auditor, Checks: a.doctor, Expiry: a.expiry, Sharing: a.sharing,
+		}
 		return &admin.Server{
 			AccessHandlers: &admin.AccessHandlers{
 				Base: base, Identity: a.Identity, CallLog: a.Calls, Issuer: authority, Groups: groups,
+			},
+			BugReportHandlers: &admin.BugReportHandlers{
+				Base: base, Sites: sites, ActiveConfig: a.activeConfig, Log: a.log, Metrics: a.Metrics, ProfileCPU: a.opts.ProfileCPU,
 			},
 			CatalogHandlers: &admin.CatalogHandlers{Base: base, Desired: a.desired},
 			EventHandlers:   &admin.EventHandlers{Base: base},
@@ -113,20 +119,22 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 			SettingsHandlers: &admin.SettingsHandlers{
 				Base: base, Turn: settings, Faults: a.faults, Commands: commands, Promotions: planner, Content: a.content,
 			},
-			SiteHandlers: &admin.SiteHandlers{
-				Base: base, AgentVersion: a.Version, Auditor: a.auditor, Checks: a.doctor, Expiry: a.expiry, Sharing: a.sharing,
-			},
+			SiteHandlers: sites,
 			StatusHandlers: &admin.StatusHandlers{
 				Base: base, Desired: a.desired, Content: a.content, Fetcher: a.sites.Fetcher, Diagnosis: why,
 				Groups: groups, Explainer: a.explainer,
 			},
 		}
 	}
-	base := admin.Base{
+	local, tunnel := a.adminBase(), a.adminBase()
+	local.Local, tunnel.Tunnel = true, true
+	a.admin, a.listenerAdmin, a.tunnelAdmin = server(local), server(a.adminBase()), server(tunnel)
+}
+
+// adminBase returns the parts that all handlers of the admin service use.
+func (a *Agent) adminBase() *admin.Base {
+	return &admin.Base{
 		Config: a.Config, Env: a.env, Node: a.member, Router: a.router, Overview: a.overview, Events: a.Events, Logger: a.Logger,
 		TLS: a.Identity != nil,
 	}
-	local, tunnel := base, base
-	local.Local, tunnel.Tunnel = true, true
-	a.admin, a.listenerAdmin, a.tunnelAdmin = server(&local), server(&base), server(&tunnel)
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"fmt"
 
 	"golang.org/x/time/rate"
@@ -32,10 +33,14 @@ func (a *Agent) Reload(cfg *config.Config) error {
 	a.httpCert.Store(cert)
 	a.setLimits(cfg.Limits)
 	a.faults.SetConfig(setup.Faults(cfg))
+	a.lastReload.Store(cfg)
 	a.reloaded.Set()
 	a.Logger.Info("reloaded", "download", int64(cfg.Limits.Download), "upload", int64(cfg.Limits.Upload))
 	return nil
 }
+
+// activeConfig returns the configuration with the changes that Reload has applied.
+func (a *Agent) activeConfig() *config.Config { return cmp.Or(a.lastReload.Load(), a.Config) }
 
 func (a *Agent) setLimits(l config.Limits) {
 	set := func(limiter *rate.Limiter, r config.Rate) {

@@ -23,6 +23,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/datadir"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/timesync"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/bugreport"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -41,6 +42,7 @@ const (
 type Supervisor struct {
 	opts     Options
 	logger   *slog.Logger
+	log      bugreport.Log    // shared by all its agents, so that a report shows why the last one ended
 	identity *identity.Source // nil without TLS
 	embedded *hostedRegistry
 
@@ -58,7 +60,8 @@ func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) 
 		return nil, err
 	}
 	opts.Env = opts.Env.WithClock(filepath.Join(cfg.DataDir, "clock"))
-	s = &Supervisor{opts: opts, logger: siteLogger(cfg, opts), serving: make(chan struct{})}
+	s = &Supervisor{opts: opts, serving: make(chan struct{})}
+	s.logger = siteLogger(cfg, opts, &s.log)
 	s.setServing = sync.OnceFunc(func() { close(s.serving) })
 	s.config.Store(cfg)
 	if s.identity, err = setup.LoadIdentity(opts.Env, cfg, true, s.logger); err != nil {
@@ -198,7 +201,7 @@ func (s *Supervisor) open(cfg *config.Config) (*Agent, error) {
 }
 
 func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
-	a = emptyAgent(cfg, s.opts)
+	a = emptyAgent(cfg, s.opts, &s.log)
 	a.Identity, a.embedded, a.supervised = s.identity, s.embedded, true
 	incarnation, err := datadir.Repair(cfg, s.logger)
 	if err != nil {

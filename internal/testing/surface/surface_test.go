@@ -31,6 +31,7 @@ var documents = map[string]any{
 	"ca revoke, ca unrevoke":            view.Revocation{},
 	"ca rotate":                         view.RotatedAuthority{},
 	"catalog restore, catalog adopt":    view.RestoredCatalog{},
+	"bug-report":                        view.BugReport{},
 	"catalog save":                      view.SavedCatalog{},
 	"config contexts":                   view.Contexts{},
 	"conflicts":                         view.Conflicts{},

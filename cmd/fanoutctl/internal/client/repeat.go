@@ -22,6 +22,8 @@ func aboutOneAgent(req any) bool {
 		return true
 	case *adminv1.DoctorRequest:
 		return req.GetHere()
+	case *adminv1.BugReportRequest:
+		return req.GetSite() == ""
 	}
 	return false
 }

@@ -126,6 +126,11 @@ func (s *Base) headquarters(what string) error {
 // isOwn reports whether a request is about this site: by name, or because it names none.
 func (s *Base) isOwn(site string) bool { return site == "" || site == s.Config.Site }
 
+// inOwnGroup reports whether a site belongs to this group.
+func (s *Base) inOwnGroup(site string) bool {
+	return s.isOwn(site) || s.Node.SiteHealth(site).GetGroup() == s.Config.Group
+}
+
 // otherMembers returns the members of the group that are connected, without this one.
 func (s *Base) otherMembers() []tree.Peer {
 	return slices.DeleteFunc(slices.Clone(s.Node.Roster().Members),

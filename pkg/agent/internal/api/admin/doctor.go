@@ -1,10 +1,12 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -12,10 +14,12 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/expiry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 )
 
 // SiteHandlers examine single sites: their agents, their catalogs and their registries.
@@ -37,9 +41,70 @@ func (s *SiteHandlers) Doctor(
 	if err != nil {
 		return err
 	}
-	sites := []string{s.Config.Site}
+	answers, err := s.examineInGroup(ctx, s.Config.Site, !req.GetHere() && !peers.Forwarded(ctx), actor)
+	if err != nil {
+		return err
+	}
+	for _, r := range answers {
+		if err := stream.Send(r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// examineTimeout bounds the checks of a site below, with the way there and back.
+const examineTimeout = diagnose.MemberTimeout + 4*time.Second
+
+// Examine implements adminv1.AdminServiceServer. The call travels from root to root, and the first agent of the site's
+// group answers it. It is a method of its own, since an older agent would ignore a site in a DoctorRequest, and check itself.
+func (s *SiteHandlers) Examine(ctx context.Context, req *adminv1.ExamineRequest) (*adminv1.ExamineResponse, error) {
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	site := cmp.Or(req.GetSite(), s.Config.Site)
+	if s.inOwnGroup(site) {
+		answers, err := s.examineInGroup(ctx, site, req.GetMembers(), actor)
+		return &adminv1.ExamineResponse{Sites: answers}, err
+	}
+	resp, err := route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.Examine,
+		func(ctx context.Context) (*adminv1.ExamineResponse, error) {
+			if !s.Router.Knows(site) {
+				return nil, s.Overview.UnknownSite(s.Node.Health(), site, "doctor")
+			}
+			ctx, cancel := route.WithTierTimeout(ctx, examineTimeout)
+			defer cancel()
+			return s.Router.Site(ctx, site).Examine(peers.OnBehalf(ctx, actor), req)
+		})
+	if unanswered(err) && !route.WithoutRoot(err) {
+		return s.notExamined(req, err), nil
+	}
+	return resp, err
+}
+
+// notExamined returns a failed check for each site of a request that did not reach their group.
+func (s *SiteHandlers) notExamined(req *adminv1.ExamineRequest, err error) *adminv1.ExamineResponse {
+	sites, group := []string{req.GetSite()}, s.Node.SiteHealth(req.GetSite()).GetGroup()
+	if req.GetMembers() && group != "" {
+		sites = overview.SiteNames(s.Node.Health(), group)
+	}
+	resp := &adminv1.ExamineResponse{}
+	for _, site := range sites {
+		why, fix := s.whyUnanswered(site, err)
+		checks := []*adminv1.Check{diagnose.Fail("agent", "it can't be asked: "+why, fix).Message()}
+		resp.Sites = append(resp.Sites, &adminv1.DoctorResponse{Site: site, Group: group, Checks: checks})
+	}
+	return resp
+}
+
+// examineInGroup returns the checks of a member of this group. With others, it adds those of all other members.
+func (s *SiteHandlers) examineInGroup(
+	ctx context.Context, member string, others bool, actor string,
+) ([]*adminv1.DoctorResponse, error) {
+	sites := []string{member}
 	for _, m := range s.Node.Catalog().Members() {
-		if m.GetSite() != s.Config.Site && !req.GetHere() && !peers.Forwarded(ctx) {
+		if others && m.GetSite() != member {
 			sites = append(sites, m.GetSite())
 		}
 	}
@@ -49,16 +114,8 @@ func (s *SiteHandlers) Doctor(
 		asking.Go(func() { answers[i] = s.examine(ctx, site, actor) })
 	}
 	asking.Wait()
-	if err := ctx.Err(); err != nil {
-		return err
-	}
 	diagnose.Compare(answers)
-	for _, r := range answers {
-		if err := stream.Send(r); err != nil {
-			return err
-		}
-	}
-	return nil
+	return answers, ctx.Err()
 }
 
 // examine returns the checks of this member or of another one.

@@ -9,6 +9,7 @@ import (
 // Server implements adminv1.AdminServiceServer. All its handlers have the same Base.
 type Server struct {
 	*AccessHandlers
+	*BugReportHandlers
 	*CatalogHandlers
 	*EventHandlers
 	*GroupHandlers

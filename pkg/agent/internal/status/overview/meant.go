@@ -92,6 +92,8 @@ func (o *Overview) Understand(req any) error {
 	case *adminv1.WhyRequest:
 		r.Ref = n.lacked(r.GetRef(), r.GetSite())
 		err = n.site(r)
+	case *adminv1.ExamineRequest:
+		err = n.members(r)
 	}
 	return err
 }
@@ -421,6 +423,21 @@ func (n meaning) site(r *adminv1.WhyRequest) error {
 				return nil
 			}
 		}
+	}
+	return nil
+}
+
+// members replaces a group that is named instead of a site by all its members.
+func (n meaning) members(r *adminv1.ExamineRequest) error {
+	if r.GetSite() == "" || FindSite(n.view(), r.GetSite()) != nil {
+		return nil
+	}
+	group, err := n.group(r.GetSite())
+	if err != nil {
+		return err
+	}
+	if sites := SiteNames(n.view(), group); len(sites) > 0 {
+		r.Site, r.Members = sites[0], true
 	}
 	return nil
 }

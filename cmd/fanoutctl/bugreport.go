@@ -1,0 +1,89 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+const (
+	// bugReportSilence is how long a site may take to make its report, or to send a part of it over a busy link.
+	bugReportSilence = 2 * time.Minute
+	// maxBugReport bounds what is accepted from a site. It leaves room for larger reports of later versions.
+	maxBugReport = 16 << 20
+)
+
+func (a *app) bugReportCommand() *cobra.Command {
+	var file string
+	cmd := &cobra.Command{
+		Use:   "bug-report [SITE]",
+		Short: "Save what a report of a bug needs from a site",
+		Long: `Save a site's versions, configuration, checks, problems, recent log, metrics and Go profiles in one
+archive of at most 1 MiB. The site removes keys, passwords and tokens before it sends the archive.
+
+SITE is a site of the agent's group or of a group below. It needs no open port. Without SITE, the
+report is about the agent itself. You need the role operator for the site's group.`,
+		Example: `  fanoutctl bug-report sz-a
+  fanoutctl bug-report sz-a --out - | tar -xz`,
+		Args:              args(0, 1, "at most one SITE"),
+		ValidArgsFunction: a.completeSites(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req := &adminv1.BugReportRequest{ClientVersion: clientVersion()}
+			if len(args) > 0 {
+				req.Site = args[0]
+			}
+			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				site, archive, err := fetchBugReport(ctx, c, req)
+				if err != nil {
+					return err
+				}
+				return a.saveBugReport(site, archive, file)
+			})
+		},
+	}
+	cmd.Flags().StringVar(&file, "out", "", "file to write, or \"-\" for stdout (default fanout-SITE-TIME.tar.gz)")
+	return cmd
+}
+
+func fetchBugReport(
+	ctx context.Context, c *client.Client, req *adminv1.BugReportRequest,
+) (site string, archive []byte, err error) {
+	err = client.Each(ctx, bugReportSilence, c.BugReport, req, func(r *adminv1.BugReportResponse) error {
+		site = url.PathEscape(r.GetSite()) // it becomes a part of a file name
+		archive = append(archive, r.GetData()...)
+		if len(archive) > maxBugReport {
+			return fmt.Errorf("the report of %s is too large", site)
+		}
+		return nil
+	})
+	if errors.Is(err, client.ErrSilence) {
+		err = fmt.Errorf("the site has sent nothing for %s; try again, or run this command on its machine", bugReportSilence)
+	}
+	return site, archive, err
+}
+
+func (a *app) saveBugReport(site string, archive []byte, file string) error {
+	write := func(w io.Writer) error {
+		_, err := w.Write(archive)
+		return err
+	}
+	if file == "-" {
+		return write(a.stdout)
+	}
+	if file == "" {
+		file = fmt.Sprintf("fanout-%s-%s.tar.gz", site, time.Now().UTC().Format("20060102-150405"))
+	}
+	if err := replaceFile(file, write); err != nil {
+		return err
+	}
+	return a.print(view.BugReport{SchemaVersion: view.SchemaVersion, Site: site, File: file, Bytes: int64(len(archive))})
+}

@@ -1,0 +1,120 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/bugreport"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// reportPart is the size of the data in one message. It is small, so that the caller sees progress on a slow link.
+const reportPart = 16 << 10
+
+// BugReportHandlers collect what a report of a bug needs from a site.
+type BugReportHandlers struct {
+	*Base
+	Sites        *SiteHandlers
+	ActiveConfig func() *config.Config // with what was reloaded
+	Log          *bugreport.Log
+	Metrics      prometheus.Gatherer
+	ProfileCPU   bool
+}
+
+// BugReport implements adminv1.AdminServiceServer. Within the group it needs no root.
+func (s *BugReportHandlers) BugReport(
+	req *adminv1.BugReportRequest, stream grpc.ServerStreamingServer[adminv1.BugReportResponse],
+) error {
+	ctx, site := stream.Context(), req.GetSite()
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return err
+	}
+	if s.isOwn(site) {
+		return s.reportHere(ctx, req, actor, stream.Send)
+	}
+	forward := func() error {
+		if !s.Router.Knows(site) {
+			return s.Overview.UnknownSite(s.Node.Health(), site, "bug-report")
+		}
+		from, err := s.Router.Site(ctx, site).BugReport(peers.OnBehalf(ctx, actor), req)
+		return route.Relay(from, err, stream.Send)
+	}
+	if s.inOwnGroup(site) {
+		err = forward()
+	} else {
+		err = route.StreamAtRoot(s.Router, actor, route.Ask, req, stream, adminv1.AdminServiceClient.BugReport, forward)
+	}
+	if unanswered(err) && !route.WithoutRoot(err) {
+		why, fix := s.whyUnanswered(site, err)
+		return status.Errorf(codes.FailedPrecondition, "%s can't be asked: %s; %s", site, why, fix)
+	}
+	return err
+}
+
+func (s *BugReportHandlers) reportHere(
+	ctx context.Context, req *adminv1.BugReportRequest, actor string, send func(*adminv1.BugReportResponse) error,
+) error {
+	s.Logger.Info("making a bug report", "actor", actor)
+	site, redactor := s.Config.Site, bugreport.NewRedactor(s.Config, s.Env)
+	archive, err := bugreport.Archive(ctx, "fanout-"+site, s.Env.Now(), redactor, s.reportSources(req, actor))
+	if err != nil {
+		return err
+	}
+	for part := range slices.Chunk(archive, reportPart) {
+		if err := send(&adminv1.BugReportResponse{Site: site, Data: part}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// reportSources lists the files of a report, the most important ones first.
+func (s *BugReportHandlers) reportSources(req *adminv1.BugReportRequest, actor string) []bugreport.Source {
+	sources := []bugreport.Source{
+		bugreport.Text("versions.txt", func() string { return s.versionsText(req.GetClientVersion()) }),
+		bugreport.Config(s.ActiveConfig()),
+		bugreport.Message("checks.json", func(ctx context.Context) proto.Message {
+			ctx, cancel := context.WithTimeout(ctx, diagnose.MemberTimeout)
+			defer cancel()
+			// The rest of the answer has checksums, against which somebody could test guessed secrets.
+			return &adminv1.DoctorResponse{Checks: s.Sites.examine(ctx, s.Config.Site, actor).GetChecks()}
+		}),
+		bugreport.Message("health.json", func(context.Context) proto.Message { return s.Node.SiteHealth(s.Config.Site) }),
+		s.Log.Warnings(),
+		s.Log.All(),
+		bugreport.Goroutines(),
+		bugreport.Message("tree.json", func(context.Context) proto.Message { return s.Overview.Tree(s.Config.Group) }),
+		bugreport.Metrics(s.Metrics),
+		bugreport.HeapProfile(),
+	}
+	if s.ProfileCPU {
+		sources = append(sources, bugreport.CPUProfile())
+	}
+	return sources
+}
+
+func (s *BugReportHandlers) versionsText(client string) string {
+	var out strings.Builder
+	fmt.Fprintf(&out, "site: %s\ngroup: %s\n", s.Config.Site, s.Config.Group)
+	fmt.Fprintf(&out, "fanoutd: %s\nfanoutctl: %.100s\n", s.Sites.AgentVersion, client)
+	fmt.Fprintf(&out, "go: %s %s/%s\nprocessors: %d\n", runtime.Version(), runtime.GOOS, runtime.GOARCH, runtime.NumCPU())
+	fmt.Fprintf(&out, "time of the agent: %s\n", s.Env.Now().UTC().Format(time.RFC3339))
+	fmt.Fprintf(&out, "time of the machine: %s\n", s.Env.Machine().Format(time.RFC3339))
+	return out.String()
+}

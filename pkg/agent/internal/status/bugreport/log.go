@@ -1,0 +1,68 @@
+package bugreport
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"sync"
+)
+
+const (
+	// tailBytes bounds the lines that a tail keeps.
+	tailBytes = 256 << 10
+	// maxLineBytes bounds one of them.
+	maxLineBytes = 16 << 10
+)
+
+// Log keeps the latest lines of an agent's log in memory, since the agent can't read its own stderr. Warnings and
+// errors are also kept apart, so that a busy hour does not displace them. The zero value is ready.
+type Log struct{ all, warnings tail }
+
+// Tee returns a logger that writes to logger, and keeps the same lines in l.
+func (l *Log) Tee(logger *slog.Logger) *slog.Logger {
+	for _, level := range []slog.Level{slog.LevelDebug, slog.LevelInfo, slog.LevelWarn, slog.LevelError} {
+		if logger.Enabled(context.Background(), level) {
+			return slog.New(slog.NewMultiHandler(logger.Handler(),
+				slog.NewTextHandler(&l.all, &slog.HandlerOptions{Level: level}),
+				slog.NewTextHandler(&l.warnings, &slog.HandlerOptions{Level: max(level, slog.LevelWarn)})))
+		}
+	}
+	return logger
+}
+
+// All is the file with the latest lines.
+func (l *Log) All() Source { return Text("log.txt", l.all.text) }
+
+// Warnings is the file with the latest warnings and errors.
+func (l *Log) Warnings() Source { return Text("warnings.txt", l.warnings.text) }
+
+// tail keeps the latest lines. It never cuts a line, since a Redactor would not recognize half of a secret.
+type tail struct {
+	mu    sync.Mutex
+	lines []string
+	size  int
+}
+
+// Write adds one line.
+func (t *tail) Write(p []byte) (int, error) {
+	line := "(a very long line is left out)\n"
+	if len(p) <= maxLineBytes {
+		line = string(p)
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lines = append(t.lines, line)
+	t.size += len(line)
+	for t.size > tailBytes {
+		t.size -= len(t.lines[0])
+		t.lines[0] = ""
+		t.lines = t.lines[1:]
+	}
+	return len(p), nil
+}
+
+func (t *tail) text() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return strings.Join(t.lines, "")
+}

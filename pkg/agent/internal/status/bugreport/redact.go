@@ -1,0 +1,128 @@
+package bugreport
+
+import (
+	"regexp"
+	"strings"
+)
+
+// redacted stands in the place of a secret.
+const redacted = "REDACTED"
+
+const (
+	// secretName matches the end of a name whose value is secret.
+	secretName = `(?:password|\bpasswd|secret|token|credentials?|(?:api|access|secret|private)[-_]?key)`
+	// quoted matches a string in quotes, also within another such string.
+	quoted = `\\".*?\\"|"(?:[^"\\\n]|\\.)*"`
+)
+
+var (
+	secretKey = regexp.MustCompile(`(?i)` + secretName + `$`)
+	// address matches a URL. Its groups are the user, the path, and the query with the fragment.
+	address = regexp.MustCompile(`(?i)(?:https?|socks5h?)://(?:([^\s"/]*)@)?[^\s"\\/?#]*/?([^\s"\\?#]*)[?#]?((?:[^\s"\\]|\\+u)*)`)
+	// publicPath matches the paths of registries, of agents and of the manual, and punctuation after them. Any other
+	// path may be a secret, as that of a chat's webhook is.
+	publicPath = regexp.MustCompile(
+		`^(?:(?:v2|api/v2\.0|fanout-io/fanout)/[\w./:%-]*|service/token|hooks/harbor|hooks/distribution)?[.,;:)]*$`)
+	// secretForms match secrets by their form or by what precedes them. The first group stays.
+	secretForms = []*regexp.Regexp{
+		regexp.MustCompile(`(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[\w\s+/=\\:,-]*?-----END [A-Z ]*-----|[\w\s+/=\\]*)`),
+		regexp.MustCompile(`()\beyJ[\w-]+\.[\w-]+\.[\w-]*`), // a JSON Web Token
+		regexp.MustCompile(`()\$2[abxy]\$\d\d\$[\w./]{53}`), // a hash in an htpasswd file
+		regexp.MustCompile(`(?i)((?:authorization|cookie)\\*"?[:=] *\[?)(?:` + quoted + `|[^"\\\n]+)`),
+		regexp.MustCompile(`(\b(?:[Bb]earer|Basic) +)[\w.~+/-]{8,}=*`),
+		regexp.MustCompile(`(?i)(` + secretName + `\\*"?[:=] *\[?|--` + secretName + ` )(?:` + quoted + `|[^\s"\\]+)`),
+	}
+)
+
+// Redactor removes secrets from text: those that the site has, by their values, and others by their form.
+type Redactor struct{ known secrets }
+
+// Text returns text without secrets. All rules look at the original text, since one of them could otherwise remove
+// the word by which another recognizes a secret.
+func (r *Redactor) Text(text string) string {
+	m := mask{text: text, hidden: make([]bool, len(text))}
+	for _, secret := range r.known {
+		m.hideAll(secret)
+	}
+	for _, form := range secretForms {
+		for _, match := range form.FindAllStringSubmatchIndex(text, -1) {
+			m.hide(group(match, 1).end, group(match, 0).end)
+		}
+	}
+	m.hideInAddresses()
+	return m.apply()
+}
+
+// span is a part of a text. Both ends are -1 for a group that did not match.
+type span struct{ start, end int }
+
+func group(match []int, n int) span { return span{match[2*n], match[2*n+1]} }
+
+// mask marks the secret bytes of a text.
+type mask struct {
+	text   string
+	hidden []bool
+}
+
+func (m mask) hide(start, end int) {
+	for i := start; i < end; i++ {
+		m.hidden[i] = true
+	}
+}
+
+func (m mask) hideAll(secret string) {
+	for from := 0; ; {
+		i := strings.Index(m.text[from:], secret)
+		if i < 0 {
+			return
+		}
+		from += i + len(secret)
+		m.hide(from-len(secret), from)
+	}
+}
+
+// hideInAddresses leaves the scheme and the host of each URL, and a path that is known to be public.
+func (m mask) hideInAddresses() {
+	for _, match := range address.FindAllStringSubmatchIndex(m.text, -1) {
+		user, path, query := group(match, 1), group(match, 2), group(match, 3)
+		m.hide(user.start, user.end)
+		m.hide(query.start, query.end)
+		if !publicPath.MatchString(m.text[path.start:path.end]) {
+			m.hide(path.start, path.end)
+		}
+	}
+}
+
+// apply replaces each run of hidden bytes.
+func (m mask) apply() string {
+	var out strings.Builder
+	for i, hidden := range m.hidden {
+		switch {
+		case !hidden:
+			out.WriteByte(m.text[i])
+		case i == 0 || !m.hidden[i-1]:
+			out.WriteString(redacted)
+		}
+	}
+	return out.String()
+}
+
+// document redacts the strings of a decoded JSON or YAML document in place, so that its syntax stays valid.
+func (r *Redactor) document(doc any) any {
+	switch doc := doc.(type) {
+	case string:
+		return r.Text(doc)
+	case []any:
+		for i, item := range doc {
+			doc[i] = r.document(item)
+		}
+	case map[string]any:
+		for key, value := range doc {
+			if secretKey.MatchString(key) {
+				value = redacted
+			}
+			doc[key] = r.document(value)
+		}
+	}
+	return doc
+}

@@ -1,0 +1,121 @@
+package bugreport
+
+import (
+	"cmp"
+	"encoding/base64"
+	"encoding/json"
+	"html"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+const (
+	// minSecret is the length from which a secret is searched for. A shorter one occurs in any text.
+	minSecret = 4
+	// minURLToken is the length from which a part of a webhook's URL counts as a secret on its own. The shorter ones
+	// are words such as "services".
+	minURLToken = 12
+)
+
+// NewRedactor returns a Redactor that knows the current passwords and tokens of a site.
+func NewRedactor(cfg *config.Config, e *env.Env) *Redactor {
+	var s secrets
+	s.addLogin(cfg.Registry.Username, readSecret(cfg.Registry.PasswordFile))
+	s.addLogin(cfg.OIDC.ClientID, readSecret(cfg.OIDC.ClientSecretFile))
+	s.addHeader(readSecret(cfg.Webhook.SecretFile))
+	for _, n := range cfg.Notify {
+		s.addWebhook(cmp.Or(readSecret(n.URLFile), n.URL))
+		s.addHeader(readSecret(n.SecretFile))
+	}
+	for _, l := range cfg.Rollouts.Logins {
+		s.addLogin(l.Username, readSecret(l.PasswordFile))
+		s.addHeader(readSecret(l.TokenFile))
+	}
+	s.addProxies(e)
+	slices.Sort(s)
+	return &Redactor{known: slices.Compact(s)}
+}
+
+// readSecret returns "" for a file that is not set or can't be read. The checks report the latter.
+func readSecret(file string) string {
+	data, _ := files.ReadFile(file)
+	return textfile.Value(data)
+}
+
+// secrets has each secret in all spellings that an error or a log may use.
+type secrets []string
+
+func (s *secrets) add(secret string) {
+	if len(secret) < minSecret {
+		return
+	}
+	unquoted := func(text string) string { return text[1 : len(text)-1] }
+	inJSON, _ := json.Marshal(secret) // a string can always be encoded
+	for _, spelling := range []string{
+		secret, unquoted(string(inJSON)), unquoted(strconv.Quote(secret)), html.EscapeString(secret),
+		url.QueryEscape(secret), url.PathEscape(secret),
+		base64.RawStdEncoding.EncodeToString([]byte(secret)), base64.RawURLEncoding.EncodeToString([]byte(secret)),
+	} {
+		*s = append(*s, spelling, unquoted(strconv.Quote(spelling))) // the log quotes it once more
+	}
+}
+
+func (s *secrets) addLogin(user, password string) {
+	if password != "" {
+		s.add(password)
+		s.add(user + ":" + password)
+	}
+}
+
+// addHeader adds a value that may begin with a scheme, such as "Bearer".
+func (s *secrets) addHeader(value string) {
+	_, token, _ := strings.Cut(value, " ")
+	s.add(value)
+	s.add(token)
+}
+
+func (s *secrets) addUser(u *url.URL) {
+	password, _ := u.User.Password()
+	s.addLogin(u.User.Username(), password)
+}
+
+// addWebhook adds the parts of a chat's URL that may be its token.
+func (s *secrets) addWebhook(address string) {
+	u, err := url.Parse(address)
+	if err != nil {
+		s.add(address)
+		return
+	}
+	s.addUser(u)
+	parts := strings.Split(u.Path, "/")
+	for _, values := range u.Query() {
+		parts = append(parts, values...)
+	}
+	for _, part := range append(parts, u.RequestURI()) {
+		if len(part) < minURLToken {
+			continue
+		}
+		s.add(strings.TrimPrefix(part, "/"))
+	}
+}
+
+// addProxies adds the passwords of the proxies. It only looks them up, and sends no request.
+func (s *secrets) addProxies(e *env.Env) {
+	if e.Proxy == nil {
+		return
+	}
+	for _, scheme := range []string{"http", "https"} {
+		proxy, err := e.Proxy(&http.Request{URL: &url.URL{Scheme: scheme, Host: "any.invalid"}})
+		if err == nil && proxy != nil {
+			s.addUser(proxy)
+		}
+	}
+}
