@@ -8,6 +8,7 @@ package clock
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -17,6 +18,9 @@ import (
 
 // Tolerance is by how much two times may differ and still agree. Certificates begin at least that much too early.
 const Tolerance = 5 * time.Minute
+
+// maxDrift is how far a clock without NTP may plausibly have drifted. No agent notices that of its own clock.
+const maxDrift = time.Hour
 
 // Clock is safe for concurrent use.
 type Clock struct {
@@ -29,6 +33,7 @@ type Clock struct {
 	asked    time.Time // when that was; only its monotonic reading is used
 	believed time.Time
 	doubt    *Doubt
+	borrowed bool // time comes from another agent or from Assume, and not from this machine
 }
 
 // Doubt says why a clock is not believed. It is replaced, never modified.
@@ -37,6 +42,10 @@ type Doubt struct {
 	Offset time.Duration
 	// RefutedBy is a site that believes another time. If it is empty, the machine's clock may be right.
 	RefutedBy string
+	// Difference is how far the machine's clock is ahead of that site.
+	Difference time.Duration
+	// Blamed means that more than the word of that site speaks against this machine. Otherwise either may be wrong.
+	Blamed bool
 	// Corrected means that Now agrees with that site, so that others can go by it.
 	Corrected bool
 	// Began is for time.Since.
@@ -61,6 +70,7 @@ func (c *Clock) Assume(t time.Time) {
 	defer c.mu.Unlock()
 	if !c.stored {
 		c.time, c.asked, c.believed, c.doubt = t.Round(0), time.Now(), t.Round(0), nil
+		c.borrowed = true
 	}
 }
 
@@ -75,7 +85,7 @@ func (c *Clock) advance() time.Time {
 	c.time, c.asked = c.time.Add(now.Sub(c.asked)), now
 	switch offset := machine.Sub(c.time); {
 	case offset.Abs() <= Tolerance:
-		c.time, c.doubt = machine.Round(0), nil
+		c.time, c.doubt, c.borrowed = machine.Round(0), nil, false
 		if c.time.After(c.believed) {
 			c.believed = c.time
 		}
@@ -152,7 +162,7 @@ func (c *Clock) Compare(readings ...Reading) {
 	votes := 0
 	var against Reading
 	for _, r := range readings {
-		switch agrees := r.Time.Sub(machine).Abs() <= Tolerance; {
+		switch agrees := agree(r.Time, machine); {
 		case agrees && (!r.Doubted || c.doubt.Offset > 0 && c.doubt.RefutedBy == ""):
 			votes++
 		case !agrees && !r.Doubted:
@@ -165,12 +175,38 @@ func (c *Clock) Compare(readings ...Reading) {
 	if votes > 0 {
 		c.accept(machine)
 	} else if votes < 0 {
-		if against.Time.After(c.time) && (!against.Below || c.doubt.Offset < 0 || against.Time.Before(machine)) {
-			c.time = against.Time
-		}
-		offset, corrected := machine.Sub(c.time), against.Time.Sub(c.time).Abs() <= Tolerance
-		if c.doubt.RefutedBy == "" || corrected != c.doubt.Corrected || (offset-c.doubt.Offset).Abs() > Tolerance {
-			c.doubt = &Doubt{Offset: offset, RefutedBy: against.Site, Corrected: corrected, Began: c.doubt.Began}
-		}
+		c.refute(machine, against, c.doubt.Blamed || c.jumped(against) || seconded(against, readings))
 	}
 }
+
+// refute notes that another agent believes another time. The caller holds mu.
+func (c *Clock) refute(machine time.Time, by Reading, blamed bool) {
+	mayFollow := !by.Below || c.doubt.Offset < 0 || by.Time.Before(machine)
+	if mayFollow && by.Time.After(c.time) {
+		c.time, c.borrowed = by.Time, true
+	}
+	was := c.doubt
+	now := &Doubt{Offset: machine.Sub(c.time), RefutedBy: by.Site, Difference: machine.Sub(by.Time),
+		Blamed: blamed, Corrected: agree(by.Time, c.time), Began: was.Began}
+	sameVerdict := was.RefutedBy != "" && now.Corrected == was.Corrected && now.Blamed == was.Blamed
+	if !sameVerdict || (now.Offset-was.Offset).Abs() > Tolerance {
+		c.doubt = now
+	}
+}
+
+// jumped reports whether the machine's clock has left a time that it shared with another agent. A small offset does not
+// show that: the other clock may have drifted back by about the time for which this machine was off.
+func (c *Clock) jumped(other Reading) bool {
+	return !c.borrowed && agree(other.Time, c.time) && c.doubt.Offset.Abs() > maxDrift
+}
+
+// seconded reports whether an agent at another place has the same time as a reading. Only a group below is known to
+// be at another place. The members of one group are often wrong together.
+func seconded(first Reading, readings []Reading) bool {
+	return slices.ContainsFunc(readings, func(r Reading) bool {
+		elsewhere := r.Below && r.Site != first.Site
+		return elsewhere && !r.Doubted && agree(r.Time, first.Time)
+	})
+}
+
+func agree(a, b time.Time) bool { return a.Sub(b).Abs() <= Tolerance }

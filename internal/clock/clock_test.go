@@ -131,3 +131,33 @@ func TestAssume(t *testing.T) {
 		m.is(true, day)
 	})
 }
+
+func TestBlame(t *testing.T) {
+	const drift = 7 * time.Minute
+	for _, c := range []struct {
+		name               string
+		off, wrong, parent time.Duration
+		city, blamed       bool
+	}{
+		{name: "the parent has drifted ahead", off: drift, parent: drift},
+		{name: "the parent has drifted back", off: drift, parent: -drift},
+		{name: "the parent is in another time zone", off: day, parent: 8 * time.Hour},
+		{name: "the own clock has jumped", wrong: day, blamed: true},
+		{name: "a city agrees with the parent", off: day, wrong: drift, city: true, blamed: true},
+	} {
+		onMachine(t, c.name, func(m *machine) {
+			m.restart(c.off, c.wrong)
+			theirs := time.Now().Add(c.parent)
+			readings := []Reading{{Site: "parent-a", Time: theirs}, {Site: "parent-b", Time: theirs}}
+			if c.city {
+				readings = append(readings, Reading{Site: "city", Time: theirs, Below: true})
+			}
+			for range 2 { // the time that it has taken from the parent is no evidence
+				m.Compare(readings...)
+				if d := m.Doubt(); d.Blamed != c.blamed || d.Difference != c.wrong-c.parent {
+					m.t.Errorf("%+v", d)
+				}
+			}
+		})
+	}
+}

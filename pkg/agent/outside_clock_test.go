@@ -238,3 +238,39 @@ func TestClock_CatalogInTheFuture(t *testing.T) {
 		sites["gd"].shows("prod/web:live", first)
 	})
 }
+
+// A city can't tell its parent's drift from a fault of its own. It names both, and its advice ends the problem.
+func TestClock_ParentDrifts(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		f := startRenewing(t, "hq/hq-a", "hq/sz/sz")
+		hq, sz := f.sites["hq-a"], f.sites["sz"]
+		sz.stop()
+		for minutes := range time.Duration(8) {
+			hq.host.SetClock(minutes * time.Minute)
+			time.Sleep(time.Minute)
+		}
+		sz.start()
+		hq.treeSays("sz", "degraded", "the clocks of sz and hq-a differ by 7m")
+		sz.doctorSays("clock", "fail", "check the date at sz and at hq-a")
+
+		hq.host.SetClock(0)
+		_, err := hq.admin.AcceptClock(t.Context(), &adminv1.AcceptClockRequest{})
+		must(t, err)
+		hq.treeSays("sz", "synced")
+		hq.treeSays("hq-a", "synced")
+	})
+}
+
+func TestClock_InstalledInTheFuture(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		hq := startRenewing(t, "hq/hq-a").sites["hq-a"]
+		time.Sleep(10 * time.Second)
+		hq.host.SetClock(-3 * oneDay)
+		_, err := hq.admin.AcceptClock(t.Context(), &adminv1.AcceptClockRequest{})
+		must(t, err)
+		hq.doctorSays("authority", "warn", "it begins at", "wait until it begins")
+		hq.doctorSays("certificate", "fail", "while the clock of headquarters was ahead")
+		_, err = hq.admin.CreateToken(t.Context(), &adminv1.CreateTokenRequest{Group: "hq/sz", Site: "sz"})
+		must(t, says(fmt.Sprint(err), "no site can join yet", "install headquarters again"))
+	})
+}

@@ -78,6 +78,8 @@ export const fixes = [
   ["install the newer version, or follow the section 'Go back to an earlier version' of docs/upgrade.md", "安装较新的版本，或按 docs/upgrade.md 中“Go back to an earlier version”一节操作"],
   ["stop the agent of %s, move 'raft' and 'store' out of its dataDir, and start it again", "停止 {0} 的 Agent，把 raft 和 store 移出其 dataDir，再启动它"],
   ["follow the section 'Damaged files' of docs/operations.md", "按 docs/operations.md 中“Damaged files”一节操作"],
+  ["synchronise the clock of %s with NTP; if it is right, run fanoutctl clock accept there, and check that of %s", "用 NTP 同步 {0} 的时钟；如果它本来就正确，请在该站点运行 fanoutctl clock accept，并检查 {1} 的时钟"],
+  ["check the date at %s and at %s: synchronise the wrong clock with NTP, and then run fanoutctl clock accept there", "检查 {0} 和 {1} 的日期：用 NTP 同步有误的时钟，然后在该站点运行 fanoutctl clock accept"],
   ["synchronise the clock of %s with NTP", "用 NTP 同步 {0} 的时钟"],
   ["check the date at %s: correct it if it is wrong, and run fanoutctl clock accept there if it is right", "检查 {0} 的日期：如果有误请修正；如果正确，请在该站点运行 fanoutctl clock accept"],
   ["check the disk of %s", "检查 {0} 的磁盘"],

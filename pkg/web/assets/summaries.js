@@ -86,6 +86,7 @@ export const summaries = [
   ["a policy that seems to be meant for %s has a fault, so pushes to it wait", "本应适用于 {0} 的策略有错误，因此对它的推送在等待"],
   ["the catalog rejects the change", "镜像目录拒绝了该变更"],
   ["the clock of %s is wrong by %s, compared with that of %s", "与 {2} 相比，{0} 的时钟偏差为 {1}"],
+  ["the clocks of %s and %s differ by %s, and either may be wrong", "{0} 与 {1} 的时钟相差 {2}，两者都可能有误"],
   ["the clock of %s differs by %s from the last time that it knew, and no other agent has confirmed it", "{0} 的时钟与上次记录的时间相差 {1}，且未经其他 Agent 确认"],
   ["%s has data of a newer version; upgrade its agent", "{0} 存有更新版本写入的数据；请升级其 Agent"],
   ["the state of %s differs from that of the other members", "{0} 的状态与其他成员不同"],

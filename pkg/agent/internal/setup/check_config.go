@@ -62,12 +62,20 @@ func Warnings(cfg *config.Config) []config.Warning {
 		_, err := identity.LoadAuthority(dir, cfg.TLS.TrustDomain)
 		_, missing := os.Stat(filepath.Join(dir, identity.CACertFile))
 		if err != nil && (!errors.Is(missing, fs.ErrNotExist) || len(cfg.Raft.Members) < 2) { // else another member sends it
-			warnings = append(warnings, config.Warning{Fix: "correct authority.dir", Problem: fmt.Sprintf(
+			fix := "correct authority.dir"
+			if errors.Is(err, identity.ErrNotYetValid) {
+				fix = FixEarlyAuthority
+			}
+			warnings = append(warnings, config.Warning{Fix: fix, Problem: fmt.Sprintf(
 				"this agent can't issue certificates: %v", err)})
 		}
 	}
 	return append(append(warnings, warnRegistryCert(cfg)...), readableSecrets(cfg)...)
 }
+
+// FixEarlyAuthority is what a person does about a certificate authority that is not valid yet.
+const FixEarlyAuthority = "check the date here; if it is right, the certificate authority was made while a clock was ahead: " +
+	"wait until it begins, or install headquarters again if it is new"
 
 // checkPaths reports files in the place of folders or of the socket.
 func checkPaths(cfg *config.Config) error {

@@ -20,7 +20,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/identity"
 )
 
 // tokenValid is how long a token can be used if nothing else is asked for.
@@ -40,7 +42,11 @@ func (s *AccessHandlers) createToken(
 	if s.Identity == nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so new sites need no certificate", s.Config.Group)
 	}
-	if _, err := s.Issuer.Authority(ctx); err != nil && s.Node.Catalog().Access().GetAuthority() == nil {
+	_, err := s.Issuer.Authority(ctx)
+	if errors.Is(err, identity.ErrNotYetValid) && s.Env.ClockDoubt() == nil {
+		return nil, status.Errorf(codes.FailedPrecondition, "no site can join yet (%v); %s", err, setup.FixEarlyAuthority)
+	}
+	if err != nil && s.Node.Catalog().Access().GetAuthority() == nil {
 		return nil, status.Error(codes.FailedPrecondition, "no agent of headquarters has an authority: set authority.dir in the "+
 			"configuration of one, to the directory of 'fanoutctl ca init'")
 	}

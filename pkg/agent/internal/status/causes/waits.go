@@ -341,16 +341,26 @@ func StateDiffers(site string) *treev1.Trouble {
 
 // Clock is the problem of a site that does not believe its clock.
 func Clock(site string, d *clock.Doubt) *treev1.Trouble {
-	by, sign := d.Offset.Abs().Round(time.Minute), "+"
+	offset := d.Offset
+	if d.RefutedBy != "" {
+		offset = d.Difference
+	}
+	by, sign := offset.Abs().Round(time.Minute), "+"
 	if by > 72*time.Hour {
 		by = by.Round(24 * time.Hour)
 	}
-	if d.Offset < 0 {
+	if offset < 0 {
 		sign = "-"
 	}
-	if d.RefutedBy != "" {
+	if d.Blamed {
 		return New(causeClock, fmt.Sprintf("the clock of %s is wrong by %s, compared with that of %s", site, sign+wording.Days(by), d.RefutedBy),
-			"synchronise the clock of "+site+" with NTP")
+			fmt.Sprintf("synchronise the clock of %s with NTP; if it is right, run fanoutctl clock accept there, and check that of %s",
+				site, d.RefutedBy))
+	}
+	if d.RefutedBy != "" {
+		return New(causeClock, fmt.Sprintf("the clocks of %s and %s differ by %s, and either may be wrong", site, d.RefutedBy, wording.Days(by)),
+			fmt.Sprintf("check the date at %s and at %s: synchronise the wrong clock with NTP, and then run fanoutctl clock accept there",
+				site, d.RefutedBy))
 	}
 	return New(causeClock, fmt.Sprintf("the clock of %s differs by %s from the last time that it knew, and no other agent has confirmed it",
 		site, sign+wording.Days(by)), "check the date at "+site+": correct it if it is wrong, and run fanoutctl clock accept there if it is right")

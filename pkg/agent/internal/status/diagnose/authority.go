@@ -2,9 +2,12 @@ package diagnose
 
 import (
 	"context"
+	"errors"
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/identity"
 )
 
 // checkAuthority checks whether certificates still renew when a member of headquarters is lost. There is no check if
@@ -16,6 +19,9 @@ func (d *Doctor) checkAuthority(ctx context.Context) []Check {
 	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
 	_, err := d.Issuer.Authority(ctx)
+	if errors.Is(err, identity.ErrNotYetValid) {
+		return []Check{Warn("authority", "this agent issues no certificates: "+wording.Error(err), setup.FixEarlyAuthority)}
+	}
 	h := holders{own: err == nil, dir: d.Config.Authority.Dir, problem: d.Issuer.AuthorityProblem()}
 	var sites, addrs []string
 	for _, m := range d.Node.Catalog().Members() {

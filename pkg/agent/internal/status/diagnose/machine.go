@@ -95,7 +95,8 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 			own = judgeRenewal("certificate", d.Issuer.Problem(), d.Identity.NotAfter(), now)
 		}
 		if why := ClockBehind(d.Env, d.Identity); why != "" {
-			own = Fail("certificate", why, "synchronise the clock of this machine with NTP")
+			own = Fail("certificate", why, "check the date here, and correct it with NTP; if it is right, the certificate was "+
+				"issued while the clock of headquarters was ahead: correct that one, and wait until the certificate is renewed or begins")
 		}
 		if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
 			own = Fail("certificate", err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site))
