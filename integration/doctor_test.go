@@ -96,7 +96,7 @@ func TestDoctor(t *testing.T) {
 	all, code = sites["gd-a"].doctor()
 	if err := errors.Join(
 		all["gd-a"]["registry: delete a tag"].is("warn", "enable deletion"), all["gd-a"]["parent"].is("ok", "hq"),
-		all["gd-a"]["parent at "+hq.fabric].is("ok", "hq-a of hq answers"), all["gd-a"]["quorum"].is("warn", "one member"),
+		all["gd-a"]["parent at "+hq.fabric].is("ok", "hq-a of hq answers"), all["gd-a"]["quorum"].is("ok", "one member"),
 	); err != nil || code != 0 {
 		t.Errorf("exit %d: %v", code, err)
 	}

@@ -160,6 +160,7 @@ func (a *app) connectTo(t target) (_ *client.Client, err error) {
 		if err != nil {
 			return nil, err
 		}
+		a.warnOfExpiry(cfg.Identity, t.tls.Cert)
 	}
 	return client.New(cfg)
 }

@@ -180,13 +180,17 @@ func TestDocs_Questions(t *testing.T) {
 
 // TestDocs_Causes: the table of symptoms has each alert, and each cause that "why", logs and metrics name, and no other word. A test of the agent compares causes.js with them.
 func TestDocs_Causes(t *testing.T) {
-	page, err := os.ReadFile(filepath.Join("..", "..", "pkg", "web", "assets", "causes.js"))
-	if err != nil {
-		t.Fatal(err)
-	}
 	var known, listed []string
-	for _, m := range regexp.MustCompile(`(?m)^  "([a-z-]+)": \[`).FindAllStringSubmatch(string(page), -1) {
-		known = append(known, m[1])
+	for _, file := range []string{"causes.js", "problems.js"} {
+		page, err := os.ReadFile(filepath.Join("..", "..", "pkg", "web", "assets", file))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range regexp.MustCompile(`(?m)^  "([a-z-]+)": \[`).FindAllStringSubmatch(string(page), -1) {
+			if !slices.Contains(known, m[1]) {
+				known = append(known, m[1])
+			}
+		}
 	}
 	word := regexp.MustCompile("`([a-z]+(?:-[a-z]+)*)`")
 	for _, row := range rows(section(t, "reference/causes.md", "Symptoms and causes")) {

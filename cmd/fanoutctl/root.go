@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -32,6 +33,8 @@ type app struct {
 	asks   bool        // the user can be asked: stdin and stderr are terminals
 	flags  globalFlags
 	peers  peers
+
+	expiryWarning sync.Once
 
 	dial client.DialFunc // nil, except in tests in virtual time
 

@@ -32,7 +32,7 @@ group above an unhealthy one shows both: "synced, below: unreachable".
 
 LAG is the number of missing catalog revisions, and how long the oldest missing one has been
 missing. ETA is estimated from the current rate. REASON also warns about certificates that expire
-within 14 days and disks with less than 256 MiB free; --wide always shows certificates and disks.
+soon and disks that are nearly full; --wide always shows certificates and disks.
 
 In a large tree, --depth limits the number of levels, and --unhealthy shows only what needs
 attention. Sites that are syncing, or behind for less than a minute, count as healthy; sites with

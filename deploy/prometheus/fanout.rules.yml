@@ -52,6 +52,14 @@ groups:
       summary: Site {{ $labels.site }} of {{ $labels.group }} is {{ $labels.state }}.
       description: fanoutctl tree {{ $labels.group }} shows the reason and what to do.
       runbook: docs/operations.md#symptoms-and-causes
+  - alert: FanoutProblem
+    expr: max by (cause, group, site) (fanout_problems{severity=~"error|warning"}) > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ or $labels.site $labels.group }} has the problem {{ $labels.cause }}."
+      description: fanoutctl status {{ $labels.group }} shows the reason, the affected groups and what to do.
+      runbook: docs/operations.md#symptoms-and-causes
   - alert: FanoutDeliveriesFail
     expr: max by (instance) (fanout_pending_refs{state="failed"}) > 0
     for: 30m

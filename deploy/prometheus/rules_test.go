@@ -36,6 +36,7 @@ var cases = map[string]struct {
 	"FanoutSiteUnreachable":      {`fanout_site_state{group="hq/gd",site="gd-a",state="unreachable",instance="a"} 1x20 _x40`, 17, 40, `{group="hq/gd", site="gd-a"}`},
 	"FanoutSiteBehind":           {`fanout_site_lag_seconds{group="hq/gd",site="gd-a",instance="a"} 0+60x60 0x30`, 50, 62, `{group="hq/gd", site="gd-a"}`},
 	"FanoutSiteDegraded":         {`fanout_site_state{group="hq",site="a",state="degraded",instance="a"} 1x20 _x40`, 17, 40, `{group="hq", site="a", state="degraded"}`},
+	"FanoutProblem":              {"fanout_problems{cause=\"quota\",severity=\"error\",group=\"hq\",site=\"a\"} 1x20 _x40\n  fanout_problems{cause=\"disk-low\",severity=\"advice\",group=\"hq\",site=\"a\"} 1x60", 17, 40, `{cause="quota", group="hq", site="a"}`},
 	"FanoutDeliveriesFail":       {`fanout_pending_refs{state="failed",instance="a"} 2x40 0x20`, 33, 44, `{instance="a"}`},
 	"FanoutPushNotPublished":     {"fanout_unpublished_pushes{cause=\"credentials\",instance=\"a\"} 1x10 _x30\n  fanout_unpublished_pushes{cause=\"content-invalid\",instance=\"a\"} _x10 2x10 _x20", 13, 28, `{instance="a"}`},
 	"FanoutRegistryDown":         {`fanout_registry_up{instance="a"} 0x8 1x20`, 7, 12, `{instance="a"}`},

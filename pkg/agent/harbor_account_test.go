@@ -26,6 +26,9 @@ func testHarborAccountExpires(t *testing.T) {
 			t.Errorf("%d days before: %+v", days, c)
 		}
 	}
+	h.SetAccount(false, time.Now().AddDate(0, 0, 10))
+	time.Sleep(2 * time.Minute)
+	must(t, says(fmt.Sprint(m.overview.Problems()), "account-expires", "expires in 9d"))
 	h.SetAccount(false, time.Now().Add(-time.Hour))
 	c := m.doctor.CheckRights(t.Context())[0]
 	if !strings.Contains(c.Fix, "robot$fanout has expired") || !strings.Contains(c.Fix, "fanoutctl harbor setup --url") {

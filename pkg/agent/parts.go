@@ -219,16 +219,18 @@ func (a *Agent) registryIsBack() {
 
 // buildReports creates the parts that say how this site is.
 func (a *Agent) buildReports() error {
+	certificates := map[string]func() *tls.Certificate{"http": a.httpCert.Load, "registry": a.registryCert}
 	a.health = &report.Health{
 		Version: a.Version, Incarnation: a.Store.Incarnation(), OpenSince: a.RegistryOpenSince, Config: a.Config, Env: a.env,
 		Identity: a.Identity, Node: a.member, Fetcher: a.sites.Fetcher, Publisher: a.publisher, Desired: a.desired,
 		Refs: a.refs, Checks: a.Checks, Existing: &a.history.Existing, Explainer: a.explainer, Changed: a.report,
 		Sweeper: a.sweeper, Faults: a.faults, Issuer: a.issuer, Purger: a.purger, Throttle: a.throttle,
+		Expiring: report.Expiring{Certificates: certificates, Harbor: a.webhooks.Harbor},
 	}
 	measures := &report.Measures{
 		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Refs: a.refs,
 		Checks: a.Checks, Spool: a.Store.Spool(), Existing: &a.history.Existing, Tracer: a.Tracer, Overview: a.overview,
-		Certificates: map[string]func() *tls.Certificate{"http": a.httpCert.Load, "registry": a.registryCert},
+		Certificates: certificates,
 	}
 	return measures.Register(a.Metrics, a.Counts)
 }

@@ -61,6 +61,13 @@ func testSignedRecords(t *testing.T) {
 	}
 	sign(2, time.Now().Add(time.Hour))
 	sz.shows("team/app:1", digest)
+	eventually(t, "the end of the key is one problem", func() error {
+		problems := tree["hq"].overview.Problems()
+		if strings.Count(fmt.Sprint(problems), "signing-key-expires:") != 1 {
+			return fmt.Errorf("the problems are %v", problems)
+		}
+		return says(fmt.Sprint(problems), "the signing key expires in", "[hq/gd hq/gd/sz]")
+	})
 	logged, err := tree["hq"].Calls.Calls(time.Time{}, func(c calls.Call) bool { return c.Action == "ReplaceSigningKeys" })
 	if err != nil || len(logged) != 2 || !strings.HasPrefix(logged[1].Message, "list 2 names "+trust.KeyID(key.Public().(ed25519.PublicKey))+" until ") {
 		t.Errorf("the log of calls has %+v, %v", logged, err)

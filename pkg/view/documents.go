@@ -130,6 +130,8 @@ type Member struct {
 	// image, where the settings or the shadow mode leave them like that. Pending does not include them.
 	AcceptedMissing uint64 `json:"acceptedMissing,omitempty"`
 	AcceptedChanged uint64 `json:"acceptedChanged,omitempty"`
+	// Expiries are the ends of its certificates, keys and accounts.
+	Expiries Expiries `json:"expiries,omitzero"`
 }
 
 // Disk is the space of a file system in bytes.
@@ -451,6 +453,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 				Faults:             strings.Join(m.GetFaults(), "\n"),
 				ExistingSince:      moment(m.GetExistingSince()),
 				Since:              moment(m.GetSince()),
+				Expiries:           expiriesOf(m.GetExpiries()),
 				CertificateRenews:  m.GetCertificateRenews(),
 				AcceptedMissing:    m.GetAcceptedMissing(), AcceptedChanged: m.GetAcceptedChanged(),
 				Mode: modeOf(m), TakenOver: strings.Join(m.GetShadow().GetTakenOver(), ", "),

@@ -8,9 +8,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
-	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/phrase"
-	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // Status is the document of `status`.
@@ -31,6 +29,10 @@ type Status struct {
 	// BytesLeft have still to come to some sites, which SitesFetching counts.
 	BytesLeft     int64 `json:"bytesLeft"`
 	SitesFetching int   `json:"sitesFetching"`
+	// Advice is what needs attention later.
+	Advice []statusItem `json:"advice,omitempty"`
+	// Problems is the whole list, which Decisions, Unhealthy and Advice sum up.
+	Problems []Problem `json:"problems"`
 }
 
 // statusItem is something to know about some sites, groups or refs, with the command to run next.
@@ -42,9 +44,6 @@ type statusItem struct {
 
 // statusShown bounds the items of a section, and statusNames the names of an item, in the text.
 const statusShown, statusNames = 5, 3
-
-// These causes of a site's state are decisions, too.
-const causeDeletion, causeSubscription = "deletion-waits", "subscription-waits"
 
 // WholeFabric reports whether the tree is that of headquarters, with a root.
 func (t Tree) WholeFabric() bool {
@@ -59,151 +58,94 @@ func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletion
 		if !slices.ContainsFunc(d.Groups, func(top string) bool { return grouppath.Within(g.Group, top) }) {
 			d.Groups = append(d.Groups, g.Group)
 		}
+		d.count(g.Members)
 	}
-	for _, r := range rollouts.Rollouts {
-		about, summary := []string{r.title()}, nonEmptyJoin(nonEmptyJoin(r.Phase, ", wave ", r.place()), ": ", r.Reason)
-		if groups := t.leftBehind(r); len(groups) > 0 {
-			d.Decisions = append(d.Decisions, statusItem{groups, "may still serve " + r.title() + ", which was rolled back",
-				"fanoutctl rollout show " + r.ID})
-		}
+	d.Problems = ProblemsOf(t, rollouts, conflicts, deletions)
+	waiting := map[string]bool{} // rollouts
+	for _, alike := range byCause(d.Problems) {
+		p, item := alike[0], d.item(alike)
+		waiting[p.Subject.Rollout] = waiting[p.Subject.Rollout] || p.State != ""
+		needsRenewal := p.Severity == SeverityWarning && p.Args["end"] != ""
 		switch {
-		case r.Ended != nil:
-		case r.Phase == catalog.RolloutAwaitingApproval:
-			d.Decisions = append(d.Decisions, statusItem{about, summary, "fanoutctl rollout approve " + r.ID})
-		case len(r.Awaited) > 0: // the reason offers to skip them, which is not the first thing to try
-			d.Decisions = append(d.Decisions, statusItem{about, summary, "fanoutctl rollout show " + r.ID})
-		case r.Phase == catalog.RolloutPaused: // to resume it would accept its failures
-			d.Decisions = append(d.Decisions, statusItem{about, summary, "fanoutctl rollout show " + r.ID})
+		case p.Severity == SeverityAdvice:
+			d.Advice = append(d.Advice, item)
+		case p.Severity == SeverityDecision, needsRenewal:
+			d.Decisions = append(d.Decisions, item)
 		default:
-			d.Rollouts = append(d.Rollouts, statusItem{about, summary, "fanoutctl rollout watch " + r.ID})
+			d.Unhealthy = append(d.Unhealthy, item)
 		}
 	}
-	for _, c := range conflicts.Conflicts {
-		d.decide(c.Ref, "two pushes to the same tag conflict", "fanoutctl conflicts")
-	}
-	held := false
-	for _, x := range deletions.Deletions {
-		if x.State == "held" {
-			held = true
-			d.decide(x.Ref, "the deletion waits for approval", "fanoutctl deletions list")
+	slices.SortStableFunc(d.Unhealthy, func(a, b statusItem) int { return cmp.Compare(len(b.About), len(a.About)) })
+	for _, r := range rollouts.Rollouts {
+		if r.Ended == nil && !waiting[r.ID] {
+			summary := nonEmptyJoin(nonEmptyJoin(r.Phase, ", wave ", r.place()), ": ", r.Reason)
+			d.Rollouts = append(d.Rollouts, statusItem{[]string{r.title()}, summary, "fanoutctl rollout watch " + r.ID})
 		}
-	}
-	d.addSites(t, func(m Member) bool {
-		cause := cmp.Or(m.ExactCause, m.Cause)
-		return cause == causeSubscription || cause == causeDeletion && held ||
-			states.Site(m.State) == states.Conflict && len(conflicts.Conflicts) > 0
-	})
-	if t.AccessOpenSince != nil {
-		d.decide("all users", "no roles apply, so everybody may do everything", "fanoutctl access apply -f FILE")
 	}
 	return d
 }
 
-// leftBehind returns the groups that a rollback has not reached. It leaves out those that have left the tree, and those
-// whose tags fanout does not change.
-func (t Tree) leftBehind(r RolloutSummary) (groups []string) {
-	for _, g := range t.Groups {
-		if slices.Contains(r.LeftBehind, g.Group) && slices.ContainsFunc(g.Members, r.changesTagsAt) {
-			groups = append(groups, g.Group)
+func (d *Status) count(sites []Member) {
+	for _, m := range sites {
+		d.Sites++
+		if m.healthy(d.AsOf) {
+			d.HealthySites++
 		}
-	}
-	return groups
-}
-
-// changesTagsAt reports whether a rollout can change tags at a site. In shadow mode, that needs a takeover.
-func (r RolloutSummary) changesTagsAt(m Member) bool {
-	return m.Mode == "" || slices.ContainsFunc(r.Refs, func(x RolloutRef) bool {
-		repository, _, _ := strings.Cut(x.Ref, ":")
-		return catalog.MatchPatterns(strings.Split(m.TakenOver, ", "), nil, repository)
-	})
-}
-
-// decide adds a name to the decision with a summary. The command is that for the first name.
-func (d *Status) decide(name, summary, command string) {
-	i := slices.IndexFunc(d.Decisions, func(item statusItem) bool { return item.Summary == summary })
-	if i < 0 {
-		d.Decisions = append(d.Decisions, statusItem{[]string{name}, summary, command})
-	} else if about := d.Decisions[i].About; about[len(about)-1] != name { // equal names follow each other
-		d.Decisions[i].About = append(about, name)
+		if m.BytesLeft > 0 {
+			d.BytesLeft += m.BytesLeft
+			d.SitesFetching++
+		}
 	}
 }
 
-// addDecisions adds what a person must decide or set at a site. It returns the site's other warnings.
-func (d *Status) addDecisions(group string, m Member) []string {
-	if m.ExactCause == causeSubscription {
-		d.decide(group, "the changed subscription waits for approval, which apply --allow-removals gives to Group documents",
-			"fanoutctl deletions list --group "+group)
+// byCause puts together the problems that one item can stand for. Each rollout has its own.
+func byCause(problems []Problem) (out [][]Problem) {
+	index := map[[4]string]int{}
+	for _, p := range problems {
+		key := [4]string{p.Cause, string(p.Severity), p.State, p.Subject.Rollout}
+		if _, known := index[key]; !known {
+			index[key] = len(out)
+			out = append(out, nil)
+		}
+		out[index[key]] = append(out[index[key]], p)
 	}
-	if m.Faults != "" {
-		d.decide(m.Site, "the settings have faults", "fanoutctl tree "+group)
-	}
-	if end := m.CertificateExpires; end != nil && d.AsOf != nil && !m.CertificateRenews && end.After(*d.AsOf) &&
-		end.Sub(*d.AsOf) < certificateSoon {
-		d.decide(m.Site, "the certificate expires soon",
-			fmt.Sprintf("fanoutctl ca issue --ca-dir DIR --out DIR --group %s --site %s", group, m.Site))
-		m.CertificateExpires = nil
-	}
-	if m.RegistryOpen {
-		d.decide(m.Site, "everybody can push to the registry", "fanoutctl tree "+group)
-	}
-	if m.ExistingImages > 0 {
-		d.decide(m.Site, "images from before fanout are not published", "fanoutctl publish --existing --dry-run")
-	}
-	return m.warnings(d.AsOf)
+	return out
 }
 
-// addSites counts the sites, and lists what `tree --unhealthy` shows, except for sites that only wait for a decision.
-func (d *Status) addSites(t Tree, waits func(Member) bool) {
-	type problem struct{ name, state, reason string }
-	var causes []string
-	problems := map[string][]problem{}
-	add := func(cause string, p problem) {
-		if problems[cause] = append(problems[cause], p); len(problems[cause]) == 1 {
-			causes = append(causes, cause)
+// item sums up problems with the same cause. Its text and its command are those of the first.
+func (d Status) item(alike []Problem) statusItem {
+	first := alike[0]
+	label := nonEmptyJoin(first.State, ", wave ", first.Args["wave"])
+	item := statusItem{Summary: first.Summary, Command: first.Command}
+	if first.State != "" {
+		item.Summary = nonEmptyJoin(label, ": ", first.Summary)
+	}
+	if first.Subject.Rollout != "" {
+		item.About = first.Affected
+		if len(item.About) == 0 {
+			item.About = []string{first.Args["title"]}
+		}
+		return item
+	}
+	var affected []string
+	for _, p := range alike {
+		item.About = append(item.About, cmp.Or(p.Subject.name(), "all users"))
+		affected = append(affected, p.Affected...)
+		if p.Summary != first.Summary {
+			item.Summary = cmp.Or(label, string(first.Severity)) + " (" + nonEmptyJoin(first.Subject.name(), ": ", first.Summary) + ")"
 		}
 	}
-	cutOff := t.CutOff
-	for _, g := range t.Groups {
-		explained := goesWell(g.State, g.LagSeconds)
-		for _, m := range g.Members {
-			if d.Sites++; m.BytesLeft > 0 {
-				d.BytesLeft, d.SitesFetching = d.BytesLeft+m.BytesLeft, d.SitesFetching+1
-			}
-			if (Picture{Tree: t}).well(m) {
-				d.HealthySites++
-			}
-			well := goesWell(m.State, m.LagSeconds)
-			if warnings := d.addDecisions(g.Group, m); !well && !waits(m) {
-				add(m.State+" "+cmp.Or(m.ExactCause, m.Cause), problem{m.Site, m.State, m.Reason})
-			} else if len(warnings) > 0 {
-				add("warning", problem{m.Site, "warning", strings.Join(warnings, ", and ")})
-			}
-			explained = explained || !well
-			if !well && m.Cause == "no-parent" {
-				cutOff = nil // the site says it
-			}
-		}
-		if !explained {
-			add("group "+g.State, problem{g.Group, g.State, g.Reason})
-		}
+	if len(affected) > 0 {
+		item.Summary += "; this also affects " + phrase.List(affected, statusNames)
 	}
-	for _, cause := range causes {
-		first := problems[cause][0]
-		item := statusItem{Summary: nonEmptyJoin(first.state, ": ", first.reason), Command: d.command("tree") + " --unhealthy"}
-		for _, p := range problems[cause] {
-			if item.About = append(item.About, p.name); p.reason != first.reason {
-				item.Summary = first.state + " (" + nonEmptyJoin(first.name, ": ", first.reason) + ")"
-			}
-		}
-		if len(item.About) == 1 && d.WholeFabric { // at headquarters, describe needs a role for all groups
-			item.Command = "fanoutctl describe " + first.name
-		}
-		d.Unhealthy = append(d.Unhealthy, item)
+	if first.Args["end"] != "" {
+		item.Summary += "; " + first.Mend
 	}
-	slices.SortStableFunc(d.Unhealthy, func(a, b statusItem) int { return cmp.Compare(len(b.About), len(a.About)) })
-	if cutOff != nil {
-		d.Unhealthy = append(d.Unhealthy, statusItem{[]string{cutOff.Group}, "not attached to a parent", "fanoutctl doctor"})
+	if len(alike) == 1 && d.WholeFabric { // at headquarters, describe needs a role for all groups
+		item.Command = cmp.Or(item.Command, "fanoutctl describe "+first.Subject.name())
 	}
+	item.Command = cmp.Or(item.Command, d.command("tree")+" --unhealthy")
+	return item
 }
 
 // command returns a command for the groups that the status describes.
@@ -243,6 +185,7 @@ func (d Status) Text(s Style) string {
 	}
 	section("Waiting for a person", d.Decisions)
 	section("Unhealthy", d.Unhealthy)
+	section("Advice", d.Advice)
 	section("Rollouts", d.Rollouts)
 	if d.BytesLeft > 0 {
 		section("Backlog", []statusItem{{[]string{Plural(d.SitesFetching, "site")}, Bytes(d.BytesLeft) + " left", d.command("links")}})

@@ -132,3 +132,59 @@ func TestStatus_LeftBehind(t *testing.T) {
 		t.Error(diff)
 	}
 }
+
+// TestStatus_ProvinceDown has 331 groups. Only the province is to blame for the silence of its cities.
+func TestStatus_ProvinceDown(t *testing.T) {
+	tree := Tree{AsOf: &statusNow}
+	add := func(path string, members int) {
+		g := Group{Group: path, Parent: parentPath(path), State: "synced", LastContact: &statusNow}
+		if strings.HasPrefix(path, "hq/p0") {
+			g.State, g.Reason = "unreachable", "no contact"
+		}
+		for i := range members {
+			g.Members = append(g.Members, Member{Site: fmt.Sprint(strings.ReplaceAll(path, "/", "-"), "-", i), State: g.State})
+		}
+		tree.Groups = append(tree.Groups, g)
+	}
+	add("hq", 3)
+	for p := range 30 {
+		add(fmt.Sprint("hq/p", p), 3)
+		for c := range 10 {
+			add(fmt.Sprint("hq/p", p, "/c", c), 1)
+		}
+	}
+	const want = `hq: 380 of 393 sites healthy.
+
+Unhealthy
+  hq/p0: unreachable: no contact; this also affects hq/p0/c0, hq/p0/c1, hq/p0/c2 and 7 more
+    $ fanoutctl describe hq/p0
+`
+	if diff := cmp.Diff(want, StatusOf(tree, Rollouts{}, Conflicts{}, Deletions{}).Text(Style{})); diff != "" {
+		t.Error(diff)
+	}
+	hasIDs := func(want ...string) {
+		t.Helper()
+		var got []string
+		for _, p := range tree.Problems() {
+			got = append(got, p.ID)
+		}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Error(diff)
+		}
+	}
+	// A city that was off before, and one with a cause of its own, keep their problems.
+	tree.Groups[2].LastContact = new(statusNow.Add(-time.Hour))
+	tree.Groups[3].Members[0].ExactCause = "certificate-revoked"
+	hasIDs("unreachable:hq/p0", "unreachable:hq/p0/c0:hq-p0-c0-0", "certificate-revoked:hq/p0/c1:hq-p0-c1-0")
+
+	// All sites report the same key.
+	for i := range tree.Groups {
+		g := &tree.Groups[i]
+		g.State = "synced"
+		g.Members = []Member{{State: "synced", Expiries: Expiries{SigningKey: Expiry{NotAfter: statusNow.AddDate(0, 1, 0)}}}}
+	}
+	hasIDs("signing-key-expires:hq")
+	if d := StatusOf(tree, Rollouts{}, Conflicts{}, Deletions{}); !d.Well() || len(d.Advice) != 1 {
+		t.Errorf("advice counts as a failure:\n%s", d.Text(Style{}))
+	}
+}

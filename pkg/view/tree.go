@@ -22,13 +22,6 @@ type Picture struct {
 	Wide bool `json:"-"`
 }
 
-const (
-	// certificateSoon is how long before its expiry a warning about a certificate is shown.
-	certificateSoon = 14 * 24 * time.Hour
-	// lowDisk is the free disk space in bytes below which a warning is shown.
-	lowDisk = 256 << 20
-)
-
 // Text returns a table of groups below their parents, with their sites.
 func (t Tree) Text(s Style) string { return Picture{Tree: t}.Text(s) }
 
@@ -39,12 +32,22 @@ func (p Picture) Text(s Style) string {
 		p.existing() + p.openRegistries(s) + p.faults(s) + p.Limits.text(s, p.AsOf) + unreadText(s, p.Unread, p.AsOf)
 }
 
-// todos returns what to do about unhealthy sites.
+// todos returns what to do about the problems, and about what sites wait for.
 func (p Picture) todos() *todos {
 	var out todos
+	for _, x := range p.Problems() {
+		switch {
+		case x.State != "":
+			out.add(x.Subject.name(), x.Mend)
+		case x.Subject.Site == "" && x.Mend != "": // no row shows it
+			out.add(x.Subject.name(), x.Summary+"; "+x.Mend)
+		}
+	}
 	for _, g := range p.Groups {
 		for _, m := range g.Members {
-			out.add(m.Site, m.Mend)
+			if listed := slices.Contains(out.of[m.Mend], Clean(m.Site)); !listed && !states.Site(m.State).Silent() {
+				out.add(m.Site, m.Mend)
+			}
 		}
 	}
 	return &out
@@ -113,7 +116,7 @@ func (p Picture) rows() (rows [][]cell) {
 		rows = append(rows, p.groupRow(at))
 		well := foldedGroups{depth: at.depth + 1} // the hidden sites of a group that is shown
 		for _, m := range at.group.Members {
-			if p.Unhealthy && p.well(m) {
+			if p.Unhealthy && m.healthy(p.AsOf) {
 				well.site(m)
 			} else {
 				rows = append(rows, p.memberRow(at, m))
@@ -137,28 +140,8 @@ func subtree(all []placed, i int) int {
 	return end
 }
 
-// calm is how long a site can be behind and still count as healthy: each push makes all sites late for a
-// moment.
-const calm = time.Minute
-
-// well reports whether a site needs no attention: it is up to date or catching up, and there are no warnings.
-func (p Picture) well(m Member) bool {
-	return goesWell(m.State, m.LagSeconds) && len(m.warnings(p.AsOf)) == 0
-}
-
-func goesWell(state string, lagSeconds float64) bool {
-	switch states.Site(state) {
-	case states.Synced, states.Witness, states.Syncing:
-		return true
-	}
-	return states.Site(state) == states.Behind && lagSeconds < calm.Seconds()
-}
-
 func (p Picture) allWell(all []placed) bool {
-	return !slices.ContainsFunc(all, func(x placed) bool {
-		return !goesWell(x.group.State, x.group.LagSeconds) ||
-			slices.ContainsFunc(x.group.Members, func(m Member) bool { return !p.well(m) })
-	})
+	return !slices.ContainsFunc(all, func(x placed) bool { return !x.group.healthy(p.AsOf) })
 }
 
 // foldedGroups summarizes hidden groups, or hidden sites of a group.
@@ -327,20 +310,9 @@ func (m Member) remarks(now *time.Time) []string {
 
 // warnings returns problems that are not part of the site's state.
 func (m Member) warnings(now *time.Time) (out []string) {
-	if m.CertificateExpires != nil && now != nil {
-		switch left := m.CertificateExpires.Sub(*now); {
-		case left <= 0:
-			out = append(out, "its certificate has expired")
-		case left < certificateSoon && !m.CertificateRenews:
-			out = append(out, "its certificate expires in "+span(left))
-		}
-	}
-	for _, d := range []struct {
-		of   *Disk
-		what string
-	}{{m.Disk, "its disk"}, {m.RegistryDisk, "its registry's disk"}} {
-		if d.of != nil && d.of.Free < lowDisk {
-			out = append(out, d.what+" has only "+Bytes(d.of.Free)+" free")
+	for _, p := range m.problems("", now) {
+		if p.State == "" && p.Severity != SeverityDecision { // decisions are below the table
+			out = append(out, p.Summary)
 		}
 	}
 	return out

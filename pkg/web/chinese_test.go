@@ -189,7 +189,7 @@ func TestChinese_Everywhere(t *testing.T) {
 	s, srv := newScript(t), serve(t, web.Config{Fabric: troubled()})
 	const english, chinese = "the registry does not answer", "镜像仓库无响应"
 	for page, feeds := range map[string][]string{
-		`require("pages-tree.js").treePage(live)`:                           {"tree", "rollouts", "conflicts"},
+		`require("pages-tree.js").treePage(live)`:                           {"tree", "rollouts", "problems"},
 		`require("pages-tree.js").groupPage(live, "hq/province-04")`:        {"tree"},
 		`require("pages-tree.js").sitePage(live, "c04-05")`:                 {"tree", "pending:c04-05"},
 		`require("pages-ref.js").refPage(live, "shop/web:2.4.1")`:           {"tree", "where:shop/web:2.4.1"},

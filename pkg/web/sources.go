@@ -90,6 +90,8 @@ func sourceOf(name string, fabric Fabric) source {
 		return linkSource(fabric, of)
 	case kind == "conflicts" && !named:
 		return conflictSource(fabric)
+	case kind == "problems" && !named:
+		return problemSource(fabric)
 	case kind == "events" && !named:
 		return eventSource(fabric)
 	}

@@ -48,7 +48,7 @@ func (s *Server) watch(w http.ResponseWriter, r *http.Request) {
 	}
 	names := r.URL.Query()["feed"]
 	if len(names) == 0 || len(names) > maxFeedsEach {
-		refuse(http.StatusBadRequest, codes.InvalidArgument, "request one to eight feeds: feed=tree, rollouts, rollout:ID, where:REF, pending:SITE, links, links:GROUP, conflicts or events")
+		refuse(http.StatusBadRequest, codes.InvalidArgument, "request one to eight feeds: feed=tree, rollouts, rollout:ID, where:REF, pending:SITE, links, links:GROUP, conflicts, problems or events")
 		return
 	}
 	stopped, ok := s.hub.enter()

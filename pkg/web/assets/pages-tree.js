@@ -19,7 +19,7 @@ export function treePage(live, go) {
   let only = "";
   const choose = (state) => { only = only === state ? "" : state; diagram.only = only; page.update(); };
   const page = {
-    feeds: ["tree", "rollouts", "conflicts"], title: () => t("tree.title"), el: h("div", { class: "page tree-page" }, head, attention, diagram.el, keys),
+    feeds: ["tree", "rollouts", "problems"], title: () => t("tree.title"), el: h("div", { class: "page tree-page" }, head, attention, diagram.el, keys),
     close: () => diagram.close(),
     key: (e) => { if (e.key === "/") { diagram.search.focus(); return true; } return false; },
     update() {
@@ -33,7 +33,7 @@ export function treePage(live, go) {
           h("button", { type: "button", class: "chip", "aria-pressed": String(only === state), "aria-label": t("tree.filter", stateName(state), n), onclick: () => choose(state) }, stateWord(state, stateName(state)), h("b", {}, count(n)))));
         head.after(this.chips);
       }
-      swap(attention, groups.length === 0 ? h("p", { class: "calm-note" }, live.error("tree") ? "" : t("tree.empty")) : needs(live, groups, sites));
+      swap(attention, groups.length === 0 ? h("p", { class: "calm-note" }, live.error("tree") ? "" : t("tree.empty")) : needs(live));
       keys.textContent = t("tree.keys");
       if (groups.length > 0) diagram.show(cards(groups));
     },

@@ -307,6 +307,10 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 			func(r *treev1.RegistryName) bool { return !message.ValidText(r.GetMatch(), r.GetAs()) }) {
 			h.RegistryNames = nil // only displayed, like the platforms
 		}
+		if len(h.GetExpiries()) > maxNames || slices.ContainsFunc(h.GetExpiries(),
+			func(e *treev1.Expiry) bool { return !message.ValidText(e.GetKind()) }) {
+			h.Expiries = nil
+		}
 		if len(h.GetPlatforms()) > maxNames || !message.ValidText(h.GetPlatforms()...) {
 			h.Platforms = nil
 		}

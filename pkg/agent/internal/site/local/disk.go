@@ -7,6 +7,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -18,7 +19,7 @@ import (
 const diskSteps = 200
 
 // MinFreeSpace is the free space in bytes below which an agent does not work for long.
-const MinFreeSpace = 256 << 20
+const MinFreeSpace = notice.MinFree
 
 // FreeSpace returns the free bytes on the disk of a folder; false: they are not known.
 func FreeSpace(e *env.Env, dir string) (int64, bool) {

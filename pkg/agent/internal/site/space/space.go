@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -27,8 +28,6 @@ import (
 )
 
 const (
-	// maxReserve bounds the reserve, which is a tenth of a smaller disk.
-	maxReserve = 1 << 30
 	// unlimited is the room on a disk that can't be measured. Sums with it do not overflow.
 	unlimited = math.MaxInt64 / 4
 	// ownBlob is the size up to which the agent can always upload, since it needs its marker and its probes.
@@ -72,9 +71,9 @@ type Disk struct {
 func (d *Disk) measure(dir string) (room, reserve int64) {
 	free, total, ok := d.Env.DiskSpace(dir)
 	if !ok || total == 0 {
-		return unlimited, maxReserve
+		return unlimited, notice.MaxReserve
 	}
-	reserve = min(total/10, maxReserve)
+	reserve = notice.Reserve(total)
 	return min(free-reserve, unlimited), reserve
 }
 

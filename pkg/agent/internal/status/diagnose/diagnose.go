@@ -176,7 +176,8 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 		checks = append(append(checks, d.checkBackup(d.Env.Now()), d.checkAllowed()), d.checkUnused()...)
 	}
 	checks = append(checks, d.checkPullsBelow()...)
-	return d.withFaults(append(checks, d.CheckWebhooksBelow()...))
+	checks = d.withFaults(append(checks, d.CheckWebhooksBelow()...))
+	return withProblems(checks, d.Overview.ProblemsAt(d.Config.Group, d.Config.Site))
 }
 
 // inexact lists causes of which a check knows more than the general explanation: what it tried, and the right for it.

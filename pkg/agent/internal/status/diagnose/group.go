@@ -147,6 +147,9 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 	}
 	switch n {
 	case 1:
+		if !d.Config.Headquarters() {
+			return ok(name, "one member: while it is down, "+consequence+"; it catches up afterwards")
+		}
 		return Warn(name, "one member: while it is down, "+consequence+"; if its disk is lost, so is the group's catalog",
 			"let two more sites join this group, of which one may be a witness (docs/install.md)")
 	case 2:

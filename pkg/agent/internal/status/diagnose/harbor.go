@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/install/harborrights"
+	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
@@ -111,7 +112,8 @@ func checkExpiry(ctx context.Context, client *harbor.Client, rights []harbor.Rig
 		return []Check{ok(name, robot.Name+" does not expire")}
 	}
 	detail := robot.Name + " expires on " + robot.Expiry().Format(time.DateOnly)
-	if robot.ExpiresSoon() {
+	left := time.Until(robot.Expiry())
+	if notice.Account.Level(left, notice.AccountLifetime(robot.Duration, left)) != notice.None {
 		return []Check{Warn(name, detail+"; then this site receives and publishes nothing",
 			"extend it in Harbor, or let it never expire: "+asAdministrator+command)}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/install/serving"
+	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
@@ -17,9 +18,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
-
-// certificateWarning is how long before its end a certificate is reported, unless its whole lifetime is short.
-const certificateWarning = 14 * 24 * time.Hour
 
 // checkConfig checks the configuration file.
 func (d *Doctor) checkConfig() []Check {
@@ -90,7 +88,7 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 	if t := d.Config.TLS; d.Identity == nil {
 		out = append(out, ok("certificate", "no TLS: only loopback addresses are used"))
 	} else {
-		own := checkCertificate("certificate", t.Cert, now)
+		own := checkCertificate(notice.Fabric, "certificate", t.Cert, now)
 		if t.Renew {
 			own = judgeRenewal("certificate", d.Issuer.Problem(), d.Identity.NotAfter(), now)
 		}
@@ -101,13 +99,13 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 		if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
 			own = Fail("certificate", err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site))
 		}
-		out = append(out, own, checkCertificate("certificate authority", t.CA, now))
+		out = append(out, own, checkCertificate(notice.Authority, "certificate authority", t.CA, now))
 	}
 	if t := d.Config.HTTP.TLS; t.Cert != "" {
-		out = append(out, checkCertificate("http.tls certificate", t.Cert, now))
+		out = append(out, checkCertificate(notice.HTTP, "http.tls certificate", t.Cert, now))
 	}
 	if t := d.Config.Registry.TLS; t.Cert != "" {
-		out = append(out, checkCertificate("registry.tls certificate", t.Cert, now))
+		out = append(out, checkCertificate(notice.Registry, "registry.tls certificate", t.Cert, now))
 	}
 	return out
 }
@@ -123,7 +121,7 @@ func ClockBehind(e *env.Env, id *identity.Source) string {
 
 // checkCertificate checks the first certificate in a file. If the file has several authorities, it checks the one that is
 // valid for longest.
-func checkCertificate(name, file string, now time.Time) Check {
+func checkCertificate(kind notice.Kind, name, file string, now time.Time) Check {
 	certs, err := serving.ReadCertificates(file)
 	if err != nil {
 		return Fail(name, err.Error(), "put a certificate into "+file)
@@ -137,7 +135,7 @@ func checkCertificate(name, file string, now time.Time) Check {
 	if last == nil {
 		return Fail(name, file+" has no certificate", "put a certificate into "+file)
 	}
-	return judgeCertificate(name, file, last.NotBefore, last.NotAfter, now)
+	return judgeCertificate(kind, name, file, last.NotBefore, last.NotAfter, now)
 }
 
 // judgeRenewal checks a certificate that renews itself. problem is why that failed last; empty: it did not.
@@ -156,13 +154,13 @@ func judgeRenewal(name, problem string, until, now time.Time) Check {
 }
 
 // judgeCertificate checks a certificate by its validity. One with a short lifetime is renewed late in it.
-func judgeCertificate(name, file string, from, until, now time.Time) Check {
+func judgeCertificate(kind notice.Kind, name, file string, from, until, now time.Time) Check {
 	left := until.Sub(now)
 	fix := "renew " + file + "; the agent reads it again by itself, or on SIGHUP"
 	switch {
 	case left <= 0:
 		return Fail(name, "it expired at "+until.UTC().Format(time.RFC3339), fix)
-	case left < min(certificateWarning, until.Sub(from)/4):
+	case kind.Level(left, until.Sub(from)) != notice.None:
 		return Warn(name, "it expires at "+until.UTC().Format(time.RFC3339), fix)
 	}
 	return ok(name, "valid until "+until.UTC().Format(time.RFC3339))
@@ -176,7 +174,7 @@ func (d *Doctor) checkDisk() Check {
 		t := d.Explainer.ExplainWithError(err)
 		return Fail(name, "the raft log can't be written: "+t.GetSummary(), t.GetMend()).with(err)
 	}
-	left, known := local.FreeSpace(d.Env, dir)
+	left, total, known := d.Env.DiskSpace(dir)
 	if !known {
 		return Warn(name, "the free space of "+dir+" can't be determined", "check it with df")
 	}
@@ -189,6 +187,8 @@ func (d *Doctor) checkDisk() Check {
 	case left < limit-used:
 		return Warn(name, text+", and can't grow that far",
 			"free space on the disk of "+dir+", or lower limits.spool")
+	case notice.Disk(left, total) != notice.None:
+		return Warn(name, text, "enlarge the disk of "+dir+", or keep fewer images there")
 	}
 	return ok(name, text)
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -68,7 +69,7 @@ func TestJudgeCertificate(t *testing.T) {
 		{30 * time.Minute, 30 * time.Minute, CheckOK},
 		{50 * time.Minute, 10 * time.Minute, CheckWarn},
 	} {
-		if got := judgeCertificate("c", "/f", now.Add(-c.lived), now.Add(c.left), now); got.State != c.want {
+		if got := judgeCertificate(notice.Fabric, "c", "/f", now.Add(-c.lived), now.Add(c.left), now); got.State != c.want {
 			t.Errorf("lived %s, %s left: %+v, want %s", c.lived, c.left, got, c.want)
 		}
 	}
@@ -82,13 +83,13 @@ func TestJudgeCertificate(t *testing.T) {
 		}
 	}
 	file := filepath.Join(t.TempDir(), "tls.crt")
-	if got := checkCertificate("c", file, now); got.State != CheckFail {
+	if got := checkCertificate(notice.Fabric, "c", file, now); got.State != CheckFail {
 		t.Errorf("no file: %+v", got)
 	}
 	if err := os.WriteFile(file, []byte("rubbish"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := checkCertificate("c", file, now); got.State != CheckFail {
+	if got := checkCertificate(notice.Fabric, "c", file, now); got.State != CheckFail {
 		t.Errorf("an invalid file: %+v", got)
 	}
 }

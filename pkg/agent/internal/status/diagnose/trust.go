@@ -6,13 +6,11 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
-
-// keysEndSoon is how long before the end of the signing keys people are warned: a new list needs the offline root key.
-const keysEndSoon = 60 * 24 * time.Hour
 
 // checkTrust checks the keys for signed records, if they are configured.
 func (d *Doctor) checkTrust(now time.Time) []Check {
@@ -40,7 +38,7 @@ func judgeTrust(st tree.TrustStatus, keyless bool, now time.Time) Check {
 		return Warn(name, "headquarters does not sign its records", "set trust.key at headquarters")
 	case left <= 0:
 		return Fail(name, "the signing keys ended on "+st.Ends.UTC().Format(time.DateOnly), renew)
-	case left < keysEndSoon:
+	case notice.SigningKey.Level(left, 0) != notice.None:
 		return Warn(name, detail, renew)
 	}
 	return ok(name, detail)

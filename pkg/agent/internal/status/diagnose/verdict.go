@@ -46,9 +46,10 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 	view := w.Node.Health()
 	v := verdict{
 		response: resp, epoch: w.Node.Catalog().Position().GetEpoch(), deleted: catalog.Tombstone(raw),
-		origin:   rec.GetOrigin(),
-		onlySite: w.Overview.OnlySite(catalog.RefOf(raw), raw),
-		other:    map[string]bool{},
+		origin:        rec.GetOrigin(),
+		onlySite:      w.Overview.OnlySite(catalog.RefOf(raw), raw),
+		recordProblem: w.recordProblem,
+		other:         map[string]bool{},
 		refused: func(site string) *treev1.Trouble {
 			if h := overview.FindSite(view, site); h == nil || !overview.IsSilent(h) {
 				return nil
@@ -179,6 +180,8 @@ type verdict struct {
 	other    map[string]bool // groups whose catalog has another history
 	// refused returns why the others refuse a site; nil: they don't, as far as is known.
 	refused func(site string) *treev1.Trouble
+	// recordProblem is Why.recordProblem. It may be nil.
+	recordProblem func(*adminv1.WhyHop) *treev1.Trouble
 }
 
 // unreachable is the problem of a site that does not answer.
@@ -235,6 +238,10 @@ func (v *verdict) answer(last *adminv1.WhyHop) (string, string) {
 		return v.because(fmt.Sprintf("%s: %s.", v.unknown(), t.GetSummary()), t)
 	}
 	if s, cause := v.recordStuck(); s != "" {
+		if states.Of(last) == states.Delivered && last.GetRevision() < last.GetWant() {
+			waitForRecord(last) // the site has answered about an earlier record
+			v.response.State = last.GetState()
+		}
 		return v.because(fmt.Sprintf("%s: %s.", v.missing(), s), cause)
 	}
 	switch states.Of(last) {
@@ -334,6 +341,11 @@ func (v *verdict) recordStuck() (string, *treev1.Trouble) {
 		case h.GetTrouble().GetCause() == causes.CauseWithheld:
 			return h.GetTrouble().GetSummary(), h.GetTrouble()
 		default:
+			if v.recordProblem != nil {
+				if t := v.recordProblem(h); t != nil {
+					return t.GetSummary(), t
+				}
+			}
 			return fmt.Sprintf("its record is on the way to %s, which is at revision %d of %d", who,
 					h.GetRevision(), h.GetWant()),
 				causes.New(causes.CauseRecord, "", "")

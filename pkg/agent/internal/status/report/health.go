@@ -74,6 +74,7 @@ type Health struct {
 	Throttle    *budgets.Throttle
 	Issuer      *issuer.Service
 	Explainer   *causes.Explainer
+	Expiring    Expiring
 	Changed     wait.Notifier // set when the site has something new to report
 
 	started atomic.Bool
@@ -230,7 +231,7 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	return h
 }
 
-// addResources adds the disks and the certificate to a report.
+// addResources adds the disks, and all that expires, to a report.
 func (r *Health) addResources(h *treev1.SiteHealth) {
 	if now := time.Now(); now.Sub(r.measured) >= diskInterval {
 		r.measured, r.dataDisk = now, steadyDisk(r.dataDisk, local.DiskOf(r.Env, r.Config.DataDir))
@@ -239,6 +240,7 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 		}
 	}
 	h.Disk, h.RegistryDisk = r.dataDisk, r.registryDisk
+	h.Expiries = r.expiries()
 	if r.Identity != nil {
 		h.CertificateExpires = timestamppb.New(r.Identity.NotAfter())
 		h.CertificateRenews = r.Config.TLS.Renew && r.Issuer.Problem() == ""

@@ -100,6 +100,12 @@ var (
 	descTerm    = prometheus.NewDesc("fanout_raft_term", "Raft term of the group.", nil, nil)
 	descHasRoot = prometheus.NewDesc("fanout_raft_has_root", "1 while the group has a root that this member knows.", nil, nil)
 
+	descSigningKey = prometheus.NewDesc("fanout_signing_key_expiry_timestamp_seconds",
+		"When the key that signs the records expires. Absent if records are not signed.", nil, nil)
+	descProblems = prometheus.NewDesc("fanout_problems",
+		"Problems that fanoutctl status lists. Only at roots, and absent if there are none.",
+		[]string{"cause", "severity", "group", "site"}, nil)
+
 	descSiteState = prometheus.NewDesc("fanout_site_state",
 		"1 for the current state of a site. Only at roots, for the sites of their group and of the groups below.", []string{"group", "site", "state"}, nil)
 	descSiteLag = prometheus.NewDesc("fanout_site_lag_revisions",
@@ -127,7 +133,7 @@ func (m *Measures) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descSpoolUsed, descSpoolLimit, descSpoolEvicted, descDiskFree, descRegistryUp, descCertificate,
 		descCertLifetime, descPending, descUnpublished, descConflicts, descDeletions, descExisting, descSpans,
-		descSpansSent, descTerm, descHasRoot,
+		descSpansSent, descTerm, descHasRoot, descSigningKey, descProblems,
 		descSiteState, descSiteLag, descSiteLagTime, descSiteLeft, descSitePending, descSiteAccepted, descSiteContact,
 	} {
 		ch <- d
@@ -139,6 +145,7 @@ func (m *Measures) Collect(ch chan<- prometheus.Metric) {
 	m.own(ch)
 	if m.Node.IsRoot() {
 		m.below(ch)
+		m.problems(ch)
 	}
 }
 
@@ -184,6 +191,9 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 			gauge(ch, descCertificate, float64(c.Leaf.NotAfter.Unix()), name)
 			gauge(ch, descCertLifetime, c.Leaf.NotAfter.Sub(c.Leaf.NotBefore).Seconds(), name)
 		}
+	}
+	if keys := m.Node.TrustStatus(); keys.Version > 0 {
+		gauge(ch, descSigningKey, float64(keys.Ends.Unix()))
 	}
 	byState, unpublished := m.Refs.Counts()
 	byCause := map[string]int{}
@@ -232,6 +242,17 @@ func (m *Measures) below(ch chan<- prometheus.Metric) {
 		gauge(ch, descSitePending, float64(overview.OpenRefs(h)+h.GetPendingAccepted()), group, site)
 		gauge(ch, descSiteAccepted, float64(h.GetAcceptedMissing()), group, site, "missing")
 		gauge(ch, descSiteAccepted, float64(h.GetAcceptedChanged()), group, site, "changed")
+	}
+}
+
+// problems sends the list of problems. Those of refs and rollouts are only counted, since their number has no bound.
+func (m *Measures) problems(ch chan<- prometheus.Metric) {
+	counts := map[[4]string]int{}
+	for _, p := range m.Overview.Problems() {
+		counts[[4]string{p.Cause, string(p.Severity), p.Subject.Group, p.Subject.Site}]++
+	}
+	for labels, n := range counts {
+		gauge(ch, descProblems, float64(n), labels[:]...)
 	}
 }
 

@@ -1,0 +1,23 @@
+package main
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+// warnOfExpiry tells a person or a pipeline, once, that its certificate ends soon. No agent keeps track of these.
+func (a *app) warnOfExpiry(id *identity.Source, file string) {
+	user := id.ID().User
+	if user == "" || notice.Fabric.Level(time.Until(id.NotAfter()), id.Lifetime()) != notice.Due {
+		return
+	}
+	a.expiryWarning.Do(func() {
+		fmt.Fprintf(a.stderr, "Warning: your certificate %s expires at %s.\n"+
+			"For a new one, ask an administrator to run: fanoutctl token create --user %s\n",
+			screen.Clean(file), id.NotAfter().UTC().Format(time.RFC3339), screen.Clean(user))
+	})
+}

@@ -1,0 +1,40 @@
+package notice
+
+import (
+	"testing"
+	"time"
+)
+
+func TestLevel(t *testing.T) {
+	for _, c := range []struct {
+		kind           Kind
+		left, lifetime time.Duration
+		want           Level
+	}{
+		{Fabric, 23 * time.Hour, day, None},
+		{Fabric, 5 * time.Hour, day, Due},
+		{Fabric, 14 * day, 365 * day, None},
+		{Fabric, 13 * day, 0, Due},
+		{Fabric, 0, day, Over},
+		{Account, 29 * day, 30 * day, None},
+		{Account, 29 * day, 365 * day, Early},
+		{Authority, 60 * day, 3650 * day, None},
+		{SigningKey, 59 * day, 0, Early},
+		{SigningKey, 3 * day, 0, Due},
+	} {
+		if got := c.kind.Level(c.left, c.lifetime); got != c.want {
+			t.Errorf("%+v: got %d", c, got)
+		}
+	}
+}
+
+func TestDisk(t *testing.T) {
+	for _, c := range []struct {
+		freeMiB, totalMiB int64
+		want              Level
+	}{{2048, 100_000, None}, {2047, 100_000, Early}, {511, 100_000, Due}, {900, 4000, None}, {300, 4000, Early}, {60, 64, Due}} {
+		if got := Disk(c.freeMiB<<20, c.totalMiB<<20); got != c.want {
+			t.Errorf("%+v: got %d", c, got)
+		}
+	}
+}

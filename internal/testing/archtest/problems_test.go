@@ -1,0 +1,67 @@
+package archtest_test
+
+import (
+	"go/ast"
+	"go/types"
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// TestOneListOfProblems: only pkg/view/problems*.go decides what needs attention, and the page reads that from its feed.
+func TestOneListOfProblems(t *testing.T) {
+	for _, p := range load(t) {
+		rel, _ := p.rel()
+		for _, file := range p.GoFiles {
+			if strings.HasPrefix(path.Join(rel, file), "pkg/view/problems") {
+				continue
+			}
+			for _, complaint := range complaints(t, filepath.Join(p.Dir, file), nil, checkDeciders) {
+				t.Errorf("%s:%s", path.Join(rel, file), complaint)
+			}
+		}
+	}
+	script, err := os.ReadFile("../../../pkg/web/assets/needs.js")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if found := regexp.MustCompile(`get\("(tree|conflicts)"\)|fabric\.js|\.now\(`).Find(script); found != nil {
+		t.Errorf("needs.js uses %s; add the rule to view.ProblemsOf instead", found)
+	}
+}
+
+func TestOneListOfProblems_RulesBite(t *testing.T) {
+	for src, want := range map[string]int{
+		`package web; var p = view.Problem{Cause: "x"}`: 1,
+		`package view; var p = Problem{Cause: "x"}`:     1,
+		`package view; var ok = goesWell(s, 0)`:         1,
+		`package view; var l = notice.Disk(1, 2)`:       1,
+		`package advice; var p = Problem{What: "x"}`:    0,
+	} {
+		if got := complaints(t, "sample.go", src, checkDeciders); len(got) != want {
+			t.Errorf("%s: %q", src, got)
+		}
+	}
+}
+
+func checkDeciders(f *ast.File, complain complain) {
+	presents := f.Name.Name == "view" || f.Name.Name == "web"
+	ast.Inspect(f, func(n ast.Node) bool {
+		switch n := n.(type) {
+		case *ast.CompositeLit:
+			if name := types.ExprString(n.Type); name == "view.Problem" || presents && name == "Problem" {
+				complain(n, "only view.ProblemsOf makes problems")
+			}
+		case *ast.CallExpr:
+			name := types.ExprString(n.Fun)
+			judges := name == "goesWell" || strings.HasPrefix(name, "notice.") && name != "notice.Kind"
+			if presents && judges {
+				complain(n, "present view.ProblemsOf instead of calling "+name)
+			}
+		}
+		return true
+	})
+}

@@ -1,0 +1,46 @@
+package diagnose
+
+import (
+	"cmp"
+	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// probed are the causes for which doctor has a check of its own. That applies the same rule to newer facts, and knows
+// the names of the files.
+var probed = []string{
+	"certificate-expires", "http-certificate-expires", "registry-certificate-expires", "account-expires", "disk-low",
+	"settings-faulty", "registry-open", "existing-images",
+	causes.CauseUnheard, // the agent answers, so it has only just started
+}
+
+// withProblems adds the problems of a site that no check has found. They are warnings, since only a failed check changes
+// the exit code.
+func withProblems(checks []Check, problems []view.Problem) []Check {
+	for _, p := range problems {
+		found := slices.ContainsFunc(checks, func(c Check) bool { return c.State != CheckOK && p.Mend != "" && c.Fix == p.Mend })
+		if !found && !slices.Contains(probed, p.Cause) {
+			checks = append(checks, Warn("problem: "+p.Cause, cmp.Or(p.Summary, p.State),
+				cmp.Or(p.Mend, "run fanoutctl describe "+p.Subject.Site)))
+		}
+	}
+	return checks
+}
+
+// stopsRecords are the causes with which a site can't store new records.
+var stopsRecords = []string{"disk-full", "disk-error", "raft-log"}
+
+// recordProblem returns the problem that keeps records from a hop, or nil if none is known.
+func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
+	for _, p := range w.Overview.ProblemsAt(h.GetGroup(), h.GetSite(), h.GetRoot()) {
+		if slices.Contains(stopsRecords, p.Cause) {
+			return causes.New(p.Cause, p.Subject.Site+": "+p.Summary, p.Mend)
+		}
+	}
+	return nil
+}

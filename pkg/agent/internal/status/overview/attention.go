@@ -1,0 +1,39 @@
+package overview
+
+import (
+	"slices"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Problems returns the list that fanoutctl status makes of this agent's answers.
+func (o *Overview) Problems() []view.Problem {
+	tree := view.TreeOf(o.Tree(""))
+	if !tree.WholeFabric() {
+		return tree.Problems()
+	}
+	snap := o.Node.Catalog()
+	rollouts := view.RolloutsOf(&adminv1.RolloutsResponse{Rollouts: snap.Rollouts()})
+	var conflicts view.Conflicts
+	for c := range snap.AllConflicts() {
+		conflicts.Conflicts = append(conflicts.Conflicts,
+			view.Conflict{Ref: c.GetRepository() + ":" + c.GetTag(), NotedAt: new(c.GetNotedAt().AsTime())})
+	}
+	var deletions view.Deletions
+	for d := range snap.AllDeletions() {
+		if d.GetHeld() && !d.GetRestore() && !d.GetExpires() {
+			deletions.Deletions = append(deletions.Deletions,
+				view.Deletion{Ref: d.GetRepository() + ":" + d.GetTag(), NotedAt: new(d.GetNotedAt().AsTime()), State: "held"})
+		}
+	}
+	return view.ProblemsOf(tree, rollouts, conflicts, deletions)
+}
+
+// ProblemsAt returns the problems of some sites of a group.
+func (o *Overview) ProblemsAt(group string, sites ...string) []view.Problem {
+	return slices.DeleteFunc(view.TreeOf(o.Tree(group)).Problems(), func(p view.Problem) bool {
+		return p.Subject.Site == "" || !slices.Contains(sites, p.Subject.Site)
+	})
+}

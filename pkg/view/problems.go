@@ -1,0 +1,267 @@
+package view
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// This file and problems_site.go decide what needs attention. Sites report facts, and ProblemsOf turns them into a list.
+// Commands, the web page and the metrics only present that list. Nothing of it is stored or sent between agents: whoever
+// presents it computes it, so it is also right for agents of older versions.
+
+// Problem is something that needs attention.
+type Problem struct {
+	// ID is made of the cause and the subject. It stays the same while the problem lasts, whatever its texts or its
+	// severity become.
+	ID string `json:"id"`
+	// Cause is a word of docs/reference/causes.md. Args are the values in the texts, for translations.
+	Cause    string            `json:"cause"`
+	Args     map[string]string `json:"args,omitempty"`
+	Severity Severity          `json:"severity"`
+	Subject  Subject           `json:"subject"`
+	// State is set if the problem is the state of a site or a group, or the phase of a rollout. Summary is then the
+	// reason that an agent has reported, and may be empty.
+	State string `json:"state,omitempty"`
+	// Since is the start; absent if it is not known.
+	Since   *time.Time `json:"since,omitempty"`
+	Summary string     `json:"summary"`
+	// Mend is the fix in words, and Command the command to run next. Each may be empty.
+	Mend    string `json:"mend,omitempty"`
+	Command string `json:"command,omitempty"`
+	// Affected are the other groups that suffer from the problem. They get no problem of their own for it.
+	Affected []string `json:"affected,omitempty"`
+}
+
+// Subject is what has a problem: a group, a site of a group, a ref or a rollout. If it is empty, it is the whole fabric.
+type Subject struct {
+	Group   string `json:"group,omitempty"`
+	Site    string `json:"site,omitempty"`
+	Ref     string `json:"ref,omitempty"`
+	Rollout string `json:"rollout,omitempty"`
+}
+
+func (s Subject) name() string { return cmp.Or(s.Site, s.Group, s.Ref, s.Rollout) }
+
+// Severity is how urgent a problem is.
+type Severity string
+
+// The severities.
+const (
+	SeverityError    Severity = "error"    // something fails now
+	SeverityWarning  Severity = "warning"  // something will fail soon
+	SeverityDecision Severity = "decision" // something waits for a person
+	SeverityAdvice   Severity = "advice"   // there is time, so it changes no exit code
+)
+
+// These causes come from agents, and have rules here.
+const (
+	causeDeletion     = "deletion-waits"
+	causeSubscription = "subscription-waits"
+	causeConflict     = "conflict"
+	causeUnreachable  = "unreachable"
+	causeUnheard      = "not-heard-of"
+	causeNoParent     = "no-parent"
+)
+
+// ProblemsOf lists what needs attention. All arguments but the tree may be empty.
+func ProblemsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) []Problem {
+	l := problemList{all: []Problem{}, index: map[string]int{}, causes: map[string]bool{}}
+	for _, r := range rollouts.Rollouts {
+		l.addRollout(t, r)
+	}
+	for _, c := range conflicts.Conflicts {
+		l.add(Problem{Cause: causeConflict, Severity: SeverityDecision, Subject: Subject{Ref: c.Ref}, Since: c.NotedAt,
+			Summary: "two pushes to the same tag conflict", Command: "fanoutctl conflicts"})
+	}
+	for _, d := range deletions.Deletions {
+		if d.State == "held" {
+			l.add(Problem{Cause: causeDeletion, Severity: SeverityDecision, Subject: Subject{Ref: d.Ref}, Since: d.NotedAt,
+				Summary: "the deletion waits for approval", Command: "fanoutctl deletions list"})
+		}
+	}
+	l.addGroups(t)
+	if c := t.CutOff; c != nil && !l.causes[causeNoParent] {
+		l.add(Problem{Cause: causeNoParent, Severity: SeverityError, Subject: Subject{Group: c.Group}, Since: c.Since,
+			Summary: "not attached to a parent", Command: "fanoutctl doctor"})
+	}
+	if t.AccessOpenSince != nil {
+		l.add(Problem{Cause: "access-open", Severity: SeverityDecision, Since: t.AccessOpenSince,
+			Summary: "no roles apply, so everybody may do everything", Command: "fanoutctl access apply -f FILE"})
+	}
+	return l.all
+}
+
+// Problems is ProblemsOf for the sites and groups alone.
+func (t Tree) Problems() []Problem { return ProblemsOf(t, Rollouts{}, Conflicts{}, Deletions{}) }
+
+// problemList has each problem once.
+type problemList struct {
+	all    []Problem
+	index  map[string]int // by ID
+	causes map[string]bool
+}
+
+// add adds a problem unless the list has it, and returns its index.
+func (l *problemList) add(p Problem) int {
+	s := p.Subject
+	p.ID = nonEmptyJoin(nonEmptyJoin(p.Cause, ":", cmp.Or(s.Group, s.Ref, s.Rollout)), ":", s.Site)
+	if _, listed := l.index[p.ID]; !listed {
+		l.index[p.ID], l.causes[p.Cause] = len(l.all), true
+		l.all = append(l.all, p)
+	}
+	return l.index[p.ID]
+}
+
+// affect notes that a group suffers from the i-th problem.
+func (l *problemList) affect(i int, group string) {
+	if p := &l.all[i]; group != p.Subject.Group && !slices.Contains(p.Affected, group) {
+		p.Affected = append(p.Affected, group)
+	}
+}
+
+func (l *problemList) addRollout(t Tree, r RolloutSummary) {
+	// The command is not "resume", which would accept the failures, nor "skip", which is not the first thing to try.
+	p := Problem{Severity: SeverityDecision, Subject: Subject{Rollout: r.ID}, Since: cmp.Or(r.Since, r.Started),
+		Args: map[string]string{"title": r.title(), "wave": r.place()}, Command: "fanoutctl rollout show " + r.ID}
+	if groups := t.leftBehind(r); len(groups) > 0 {
+		behind := p
+		behind.Cause, behind.Affected = "rollback-incomplete", groups
+		behind.Summary = "may still serve " + r.title() + ", which was rolled back"
+		l.add(behind)
+	}
+	switch {
+	case r.Ended != nil:
+		return
+	case r.Phase == catalog.RolloutAwaitingApproval:
+		p.Cause, p.Command = "rollout-approval", "fanoutctl rollout approve "+r.ID
+	case r.Phase == catalog.RolloutPaused:
+		p.Cause = "rollout-paused"
+	case len(r.Awaited) > 0:
+		p.Cause = "rollout-canary"
+	default:
+		return
+	}
+	p.State, p.Summary = r.Phase, r.Reason
+	l.add(p)
+}
+
+// leftBehind returns the groups that a rollback has not reached. It leaves out those that have left the tree, and those
+// whose tags fanout does not change.
+func (t Tree) leftBehind(r RolloutSummary) (groups []string) {
+	for _, g := range t.Groups {
+		if slices.Contains(r.LeftBehind, g.Group) && slices.ContainsFunc(g.Members, r.changesTagsAt) {
+			groups = append(groups, g.Group)
+		}
+	}
+	return groups
+}
+
+// changesTagsAt reports whether a rollout can change tags at a site. In shadow mode, that needs a takeover.
+func (r RolloutSummary) changesTagsAt(m Member) bool {
+	return m.Mode == "" || slices.ContainsFunc(r.Refs, func(x RolloutRef) bool {
+		repository, _, _ := strings.Cut(x.Ref, ":")
+		return catalog.MatchPatterns(strings.Split(m.TakenOver, ", "), nil, repository)
+	})
+}
+
+// addGroups adds the problems of groups and sites, without those that are only effects of others.
+func (l *problemList) addGroups(t Tree) {
+	listedByRef := map[string]bool{causeConflict: l.causes[causeConflict], causeDeletion: l.causes[causeDeletion]}
+	outages := map[string]int{} // for each group that hides those below it, the index of the problem to blame
+	shared := map[string]int{}  // the index of each key or authority that ends
+	for _, at := range t.arrange() {
+		g := at.group
+		silenceExplained := l.addOutage(t, at, outages)
+		stateExplained := silenceExplained || goesWell(g.State, g.LagSeconds)
+		for _, m := range g.Members {
+			for _, p := range m.problems(g.Group, t.AsOf) {
+				stateExplained = stateExplained || p.State != ""
+				isEffect := listedByRef[p.Cause] || silenceExplained && p.isSilence()
+				if !isEffect {
+					l.add(asDecision(p))
+				}
+			}
+			for _, p := range m.sharedProblems(g.Group, t.AsOf) {
+				key := p.Cause + p.Args["end"]
+				if _, listed := shared[key]; !listed {
+					shared[key] = l.add(p)
+				}
+				l.affect(shared[key], g.Group)
+			}
+		}
+		if !stateExplained {
+			l.add(g.stateProblem())
+		}
+	}
+}
+
+// sameOutage is how much earlier than its parent a group may have fallen silent, and still count as hidden by it.
+const sameOutage = 5 * time.Minute
+
+// addOutage finds the one problem that explains why the sites of a group are silent, and reports whether there is one.
+// Reports travel through the parent, so nothing is known of the groups below one that is down.
+func (l *problemList) addOutage(t Tree, at placed, outages map[string]int) bool {
+	g := at.group
+	if t.NoRoot != "" && at.depth == 0 {
+		outages[g.Group] = l.add(Problem{Cause: "no-root", Severity: SeverityError, Subject: Subject{Group: g.Group},
+			State: g.State, Summary: t.NoRoot, Command: "fanoutctl doctor"})
+		return true
+	}
+	if !g.isDown() {
+		return false
+	}
+	if i, hidden := outages[cmp.Or(g.Parent, parentPath(g.Group))]; hidden {
+		began := l.all[i].Since
+		wasDownBefore := began != nil && g.LastContact != nil && began.Sub(*g.LastContact) > sameOutage
+		if !wasDownBefore {
+			outages[g.Group] = i
+			l.affect(i, g.Group)
+			return true
+		}
+	}
+	p := g.Members[0].stateProblem(g.Group)
+	anyUnexplained := slices.ContainsFunc(g.Members, func(m Member) bool { return m.stateProblem(g.Group).isSilence() })
+	if len(g.Members) > 1 && anyUnexplained {
+		p = g.stateProblem()
+	}
+	outages[g.Group] = l.add(p)
+	return true
+}
+
+// isDown reports whether no site of the group answers.
+func (g Group) isDown() bool {
+	answers := func(m Member) bool { return !states.Site(m.State).Silent() }
+	return !g.Answers && len(g.Members) > 0 && !slices.ContainsFunc(g.Members, answers)
+}
+
+// isSilence reports whether a site or a group does not answer, and no more is known.
+func (p Problem) isSilence() bool { return p.Cause == causeUnreachable || p.Cause == causeUnheard }
+
+func (g Group) stateProblem() Problem {
+	p := Problem{Cause: causeOfState(g.State), Severity: SeverityError, Subject: Subject{Group: g.Group},
+		State: g.State, Summary: g.Reason}
+	switch {
+	case p.Cause == causeUnreachable:
+		p.Since = g.LastContact
+		p.Mend = "start the agents of " + g.Group + ", or fix the network from them to the group above"
+	case g.DetachedSince != nil:
+		p.Cause, p.Since = causeNoParent, g.DetachedSince
+	}
+	return p
+}
+
+// asDecision turns the state of a site whose subscription waits into one decision for its whole group. It returns other
+// problems as they are.
+func asDecision(p Problem) Problem {
+	if p.Cause != causeSubscription {
+		return p
+	}
+	return Problem{Cause: p.Cause, Severity: SeverityDecision, Subject: Subject{Group: p.Subject.Group}, Since: p.Since,
+		Summary: "the changed subscription waits for approval, which apply --allow-removals gives to Group documents",
+		Command: "fanoutctl deletions list --group " + p.Subject.Group}
+}
