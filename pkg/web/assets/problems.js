@@ -6,6 +6,7 @@ import { stamp } from "./format.js";
 import { fixOf, reasonOf } from "./sentences.js";
 import { language } from "./words.js";
 
+/** @type {Record<string, string[]>} */
 const zh = {
   "access-open": ["未启用角色，持有用户证书即可执行所有操作", ""],
   "account-expires": ["Harbor 机器人账户的有效期至 {end}", "在 Harbor 中延长该账户的有效期，或在该站点运行 fanoutctl harbor setup"],
@@ -31,7 +32,11 @@ const zh = {
   "subscription-waits": ["订阅变更待确认", ""],
 };
 
-// problemWords returns the summary and the fix. several means that they also stand for others with the same cause.
+/**
+ * problemWords returns the summary and the fix.
+ * @param {{cause: string, state?: string, summary: string, mend?: string, args: Record<string, string>}} p
+ * @param {boolean} several means that they also stand for others with the same cause
+ */
 export function problemWords(p, several) {
   const reported = (p.state && p.summary) || !zh[p.cause]; // in the words of a site or a rollout
   if (reported || language() !== "zh") return (several && causeWords(p)) || [reasonOf(p), fixOf(p)];
