@@ -47,6 +47,19 @@ func TestProblems_OneForEachMachine(t *testing.T) {
 	})
 }
 
+// A renewal that fails is a problem at once, although more than a quarter of the lifetime is left.
+func TestProblems_RenewalFails(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		f := startRenewing(t, "hq/hq-a", "hq/sz/sz")
+		f.delivers("app/web:1")
+		f.sites["hq-a"].stop()
+		time.Sleep(44 * time.Minute)
+		if metrics, err := f.sites["sz"].get("/metrics"); !strings.Contains(metrics, `cause="certificate-expires"`) {
+			t.Errorf("the metrics have no such problem; error: %v", err)
+		}
+	})
+}
+
 // The site has the tag's image, but can't store the record of its next change.
 func TestProblems_WhyNamesTheDisk(t *testing.T) {
 	inWorld(t, func(t *testing.T) {

@@ -44,7 +44,11 @@ func expiry(kind notice.Kind, end time.Time, lifetime time.Duration) *treev1.Exp
 // expiries returns what ends at this site, in a fixed order.
 func (r *Health) expiries() (out []*treev1.Expiry) {
 	if r.Identity != nil {
-		out = append(out, expiry(notice.Fabric, r.Identity.NotAfter(), r.Identity.Lifetime()), r.authorityExpiry())
+		lifetime := r.Identity.Lifetime()
+		if r.Config.TLS.Renew && r.Issuer.Problem() != "" {
+			lifetime = 0 // a short lifetime must not delay the warning about a renewal that has already failed
+		}
+		out = append(out, expiry(notice.Fabric, r.Identity.NotAfter(), lifetime), r.authorityExpiry())
 	}
 	for _, kind := range []notice.Kind{notice.HTTP, notice.Registry} {
 		load := r.Expiring.Certificates[string(kind)]
