@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
@@ -40,6 +41,8 @@ type statusItem struct {
 	About   []string `json:"about"`
 	Summary string   `json:"summary"`
 	Command string   `json:"command"`
+
+	subjects []string // if set, the text names these instead of About
 }
 
 // statusShown bounds the items of a section, and statusNames the names of an item, in the text.
@@ -72,6 +75,7 @@ func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletion
 		case p.Severity == SeverityDecision, needsRenewal:
 			d.Decisions = append(d.Decisions, item)
 		default:
+			item.subjects, item.About = item.About, t.withSilentSites(item.About, alike)
 			d.Unhealthy = append(d.Unhealthy, item)
 		}
 	}
@@ -79,10 +83,38 @@ func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletion
 	for _, r := range rollouts.Rollouts {
 		if r.Ended == nil && !waiting[r.ID] {
 			summary := nonEmptyJoin(nonEmptyJoin(r.Phase, ", wave ", r.place()), ": ", r.Reason)
-			d.Rollouts = append(d.Rollouts, statusItem{[]string{r.title()}, summary, "fanoutctl rollout watch " + r.ID})
+			d.Rollouts = append(d.Rollouts,
+				statusItem{About: []string{r.title()}, Summary: summary, Command: "fanoutctl rollout watch " + r.ID})
 		}
 	}
 	return d
+}
+
+// withSilentSites replaces the groups that are down by their sites, and adds the sites that they hide. Scripts look for
+// the name of a site in the list.
+func (t Tree) withSilentSites(about []string, alike []Problem) []string {
+	down := map[string]bool{}
+	for _, p := range alike {
+		if !states.Site(p.State).Silent() {
+			continue
+		}
+		for _, group := range append([]string{p.Subject.Group}, p.Affected...) {
+			down[group] = true
+		}
+	}
+	about = slices.Clone(about)
+	for _, g := range t.Groups {
+		if !down[g.Group] || !g.isDown() {
+			continue
+		}
+		about = slices.DeleteFunc(about, func(name string) bool { return name == g.Group })
+		for _, m := range g.Members {
+			if !slices.Contains(about, m.Site) {
+				about = append(about, m.Site)
+			}
+		}
+	}
+	return about
 }
 
 func (d *Status) count(sites []Member) {
@@ -175,11 +207,15 @@ func (d Status) Text(s Style) string {
 			b.WriteString("\n" + s.paint(bold, title) + "\n")
 		}
 		if n := len(items) - statusShown; n > 1 {
-			more := statusItem{[]string{fmt.Sprintf("and %d more", n)}, "", d.command("status") + " -o yaml"}
+			more := statusItem{About: []string{fmt.Sprintf("and %d more", n)}, Command: d.command("status") + " -o yaml"}
 			items = append(items[:statusShown:statusShown], more)
 		}
 		for _, item := range items {
-			text := nonEmptyJoin(phrase.List(item.About, statusNames), ": ", item.Summary)
+			names := item.About
+			if item.subjects != nil {
+				names = item.subjects
+			}
+			text := nonEmptyJoin(phrase.List(names, statusNames), ": ", item.Summary)
 			fmt.Fprintf(&b, "  %s\n    $ %s\n", Clean(text), s.paint(cyan, Clean(item.Command)))
 		}
 	}
@@ -188,7 +224,9 @@ func (d Status) Text(s Style) string {
 	section("Advice", d.Advice)
 	section("Rollouts", d.Rollouts)
 	if d.BytesLeft > 0 {
-		section("Backlog", []statusItem{{[]string{Plural(d.SitesFetching, "site")}, Bytes(d.BytesLeft) + " left", d.command("links")}})
+		section("Backlog", []statusItem{
+			{About: []string{Plural(d.SitesFetching, "site")}, Summary: Bytes(d.BytesLeft) + " left", Command: d.command("links")},
+		})
 	}
 	return b.String()
 }

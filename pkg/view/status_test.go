@@ -126,9 +126,10 @@ func TestStatus_LeftBehind(t *testing.T) {
 		LeftBehind: []string{"hq/forgotten", "hq/frozen", "hq/shadow", "hq/taken"},
 	}}}, Conflicts{}, Deletions{})
 	want := []statusItem{{
-		[]string{"hq/frozen", "hq/taken"}, "may still serve prod/web:live, which was rolled back", "fanoutctl rollout show aaa",
+		About: []string{"hq/frozen", "hq/taken"}, Summary: "may still serve prod/web:live, which was rolled back",
+		Command: "fanoutctl rollout show aaa",
 	}}
-	if diff := cmp.Diff(want, d.Decisions); diff != "" {
+	if diff := cmp.Diff(want, d.Decisions, cmp.AllowUnexported(statusItem{})); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -161,6 +162,10 @@ Unhealthy
 `
 	if diff := cmp.Diff(want, StatusOf(tree, Rollouts{}, Conflicts{}, Deletions{}).Text(Style{})); diff != "" {
 		t.Error(diff)
+	}
+	about := StatusOf(tree, Rollouts{}, Conflicts{}, Deletions{}).Unhealthy[0].About
+	if len(about) != 13 || about[0] != "hq-p0-0" || about[12] != "hq-p0-c9-0" {
+		t.Errorf("JSON must name each silent site: %v", about)
 	}
 	hasIDs := func(want ...string) {
 		t.Helper()
