@@ -2,10 +2,14 @@ package web
 
 import (
 	"context"
+	"time"
 
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
+
+// pausePerGroup slows the polls of a large tree, since each one reads all its groups and rollouts.
+const pausePerGroup = 15 * time.Millisecond
 
 // problemSource has a part for each problem. It is polled, since problems also begin by the passing of time.
 func problemSource(fabric Fabric) source {
@@ -35,6 +39,14 @@ func problemSource(fabric Fabric) source {
 		for _, problem := range view.ProblemsOf(tree, rollouts, view.ConflictsOf(conflicts), view.DeletionsOf(deletions)) {
 			p.put(problem.ID, problem)
 		}
-		return p.into(f)
+		if err := p.into(f); err != nil {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+		case <-f.stale:
+		case <-time.After(time.Duration(len(tree.Groups)) * pausePerGroup):
+		}
+		return ctx.Err()
 	}
 }
