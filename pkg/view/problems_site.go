@@ -83,7 +83,7 @@ func (m Member) diskProblems() (out []Problem) {
 		if d == nil {
 			return
 		}
-		if level := notice.Disk(d.Free, d.Total); level != notice.None {
+		if level := notice.ReportedDisk(d.Free, d.Total); level != notice.None {
 			out = append(out, Problem{Cause: cause, Severity: severities[level], Args: map[string]string{"free": Bytes(d.Free)},
 				Summary: what + " has only " + Bytes(d.Free) + " free", Mend: "enlarge the disk, or keep fewer images there"})
 		}

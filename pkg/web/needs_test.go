@@ -67,7 +67,7 @@ var problemCases = map[string]struct {
 		m.RegistryDisk = m.Disk
 	}},
 	"registry-disk-low": {"registry's disk", "镜像仓库的磁盘", "registry's disk", func(_ *fabric, m *adminv1.TreeMember) {
-		m.RegistryDisk = &treev1.Disk{Free: 400 << 20, Total: 40 << 30}
+		m.RegistryDisk = &treev1.Disk{Free: 300 << 20, Total: 40 << 30}
 	}},
 	"settings-faulty": {"faults", "配置", "Fault at", func(_ *fabric, m *adminv1.TreeMember) { m.Faults = []string{"x"} }},
 	"registry-open": {"can push", "推送", "can push", func(_ *fabric, m *adminv1.TreeMember) {

@@ -89,3 +89,16 @@ func Disk(free, total int64) Level {
 	}
 	return None
 }
+
+// DiskSteps is in how many steps a site reports its free space. Otherwise each line of a log would cause a report.
+const DiskSteps = 200
+
+// ReportedDisk is Disk for free space that was rounded down to a step. On a large disk, one step can be half the
+// reserve, so the rounding alone must not make it Due.
+func ReportedDisk(free, total int64) Level {
+	level := Disk(free, total)
+	if level == Due && free >= MinFree {
+		return max(Early, Disk(free+total/DiskSteps, total))
+	}
+	return level
+}

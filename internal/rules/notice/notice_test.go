@@ -38,3 +38,12 @@ func TestDisk(t *testing.T) {
 		}
 	}
 }
+
+func TestReportedDisk(t *testing.T) {
+	const total = 105e9
+	for steps, want := range []Level{Due, Early, Early, Early, Early, None} {
+		if got := ReportedDisk(int64(steps)*total/DiskSteps, total); got != want {
+			t.Errorf("%d steps are free: level %d, want %d", steps, got, want)
+		}
+	}
+}

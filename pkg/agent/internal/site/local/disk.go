@@ -14,10 +14,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// diskSteps is in how many steps free space is reported. Else each line of a log would cause a report, which crosses
-// all links up to headquarters.
-const diskSteps = 200
-
 // MinFreeSpace is the free space in bytes below which an agent does not work for long.
 const MinFreeSpace = notice.MinFree
 
@@ -36,9 +32,9 @@ func DiskOf(e *env.Env, dir string) *treev1.Disk {
 	return &treev1.Disk{Free: inSteps(free, total), Total: total}
 }
 
-// inSteps rounds down to one of diskSteps.
+// inSteps rounds down to one of notice.DiskSteps.
 func inSteps(free, total int64) int64 {
-	step := max(total/diskSteps, 1)
+	step := max(total/notice.DiskSteps, 1)
 	return free / step * step
 }
 
