@@ -112,12 +112,13 @@ the command reports which part it is and requires --yes.`,
 				return err
 			}
 			defer done()
-			there := *a
-			there.flags.server = from
-			err = there.talk(ctx, func(ctx context.Context, c *client.Client) error {
+			server := a.flags.server
+			a.flags.server = from
+			err = a.talk(ctx, func(ctx context.Context, c *client.Client) error {
 				_, err := download(ctx, c, file)
 				return err
 			})
+			a.flags.server = server
 			if err != nil {
 				return err
 			}
