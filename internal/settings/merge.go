@@ -39,7 +39,10 @@ func Merge(stored Settings, req *adminv1.ApplySettingsRequest) (*Merged, error) 
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	prunes := func(kind string) bool {
-		return req.GetPruneAll() && kind != KindAccess || req.GetPrune() && given.has(kind)
+		if req.GetPruneAll() && kind != KindAccess {
+			return true
+		}
+		return req.GetPrune() && given.has(kind)
 	}
 	next := Settings{
 		Budgets:  merge(stored.Budgets, given.Budgets, prunes(KindBudget)),

@@ -23,7 +23,8 @@ func IsCanary(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 
 // needsCanary reports whether a wave must not end before one of its groups has the release.
 func needsCanary(r *catalogv1.Rollout, wave uint32) bool {
-	if Ended(r) || isBack(r) || wave < r.GetWave() || !r.Plan.Waves[wave].NeedsCanary {
+	waveIsOver := Ended(r) || isBack(r) || wave < r.GetWave()
+	if waveIsOver || !r.Plan.Waves[wave].NeedsCanary {
 		return false
 	}
 	return !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool {

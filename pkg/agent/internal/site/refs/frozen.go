@@ -70,8 +70,11 @@ func (t *Table) Had(record *catalogv1.Record, st Stored) (Had, error) {
 	view, now, ref := t.deps.Desired, t.deps.Env.Now(), catalog.RefOf(record)
 	snap := view.Catalog()
 	freeze := catalog.FirstFreeze(snap.Freezes(now), record, now)
-	if record == nil || freeze == nil || st.IsOld() || view.Shadows(ref.Repository) {
+	if frozen := record != nil && freeze != nil; !frozen {
 		return Had{}, nil
+	}
+	if st.IsOld() || view.Shadows(ref.Repository) {
+		return Had{}, nil // fanout does not manage this tag here
 	}
 	digest, known := st.Base, true
 	if digest == "" && t.isNewerThan(freeze) {
