@@ -24,7 +24,7 @@ func (l *losses) ofAccess(before, after *catalogv1.Access) {
 		return
 	}
 	if after.GetAllowSelfApproval() && !before.GetAllowSelfApproval() {
-		l.add("an approval no longer needs a second person; whoever starts a rollout may approve it")
+		l.add("an approval no longer needs a second person; the user who starts a rollout may approve it")
 	} else {
 		l.ofPeople(before, after)
 	}
