@@ -10631,7 +10631,9 @@ type SetFreezeResponse struct {
 	// shorter lists refs that are frozen for less time than the group, shortest first.
 	Shorter []*SetFreezeResponse_Shorter `protobuf:"bytes,2,rep,name=shorter,proto3" json:"shorter,omitempty"`
 	// thawed means that a freeze was active and has ended. Agents of older versions do not set it.
-	Thawed        bool `protobuf:"varint,3,opt,name=thawed,proto3" json:"thawed,omitempty"`
+	Thawed bool `protobuf:"varint,3,opt,name=thawed,proto3" json:"thawed,omitempty"`
+	// above are the freezes of the groups above that still apply after a thaw.
+	Above         []*v11.Freeze `protobuf:"bytes,4,rep,name=above,proto3" json:"above,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10685,6 +10687,13 @@ func (x *SetFreezeResponse) GetThawed() bool {
 		return x.Thawed
 	}
 	return false
+}
+
+func (x *SetFreezeResponse) GetAbove() []*v11.Freeze {
+	if x != nil {
+		return x.Above
+	}
+	return nil
 }
 
 // RevokeRequest names a site or a user.
@@ -14073,11 +14082,12 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x120\n" +
 	"\x05until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12@\n" +
 	"\texception\x18\n" +
-	" \x01(\v2\".fanout.catalog.v1.FreezeExceptionR\texception\"\x8f\x02\n" +
+	" \x01(\v2\".fanout.catalog.v1.FreezeExceptionR\texception\"\xc0\x02\n" +
 	"\x11SetFreezeResponse\x121\n" +
 	"\x06freeze\x18\x01 \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\x12D\n" +
 	"\ashorter\x18\x02 \x03(\v2*.fanout.admin.v1.SetFreezeResponse.ShorterR\ashorter\x12\x16\n" +
-	"\x06thawed\x18\x03 \x01(\bR\x06thawed\x1ai\n" +
+	"\x06thawed\x18\x03 \x01(\bR\x06thawed\x12/\n" +
+	"\x05above\x18\x04 \x03(\v2\x19.fanout.catalog.v1.FreezeR\x05above\x1ai\n" +
 	"\aShorter\x120\n" +
 	"\x05until\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x12\n" +
 	"\x04refs\x18\x02 \x01(\x04R\x04refs\x12\x18\n" +
@@ -14673,171 +14683,172 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	191, // 146: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
 	175, // 147: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
 	167, // 148: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	169, // 149: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	169, // 150: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	192, // 151: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	192, // 152: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	193, // 153: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	193, // 154: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	184, // 155: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	140, // 156: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	194, // 157: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	190, // 158: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	142, // 159: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	145, // 160: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	151, // 161: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	112, // 162: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	116, // 163: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	121, // 164: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	148, // 165: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	145, // 166: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	195, // 167: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	195, // 168: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	193, // 169: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	193, // 170: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	196, // 171: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	196, // 172: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	171, // 173: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	157, // 174: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	28,  // 175: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	158, // 176: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	158, // 177: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	159, // 178: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	160, // 179: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	171, // 180: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	196, // 181: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	197, // 182: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	171, // 183: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	171, // 184: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	95,  // 185: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	171, // 186: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	8,   // 187: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 188: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	15,  // 189: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	18,  // 190: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	21,  // 191: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	25,  // 192: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	155, // 193: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	137, // 194: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	146, // 195: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	148, // 196: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	139, // 197: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	143, // 198: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	151, // 199: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	153, // 200: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	29,  // 201: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	31,  // 202: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	33,  // 203: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	35,  // 204: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	38,  // 205: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	42,  // 206: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	44,  // 207: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	46,  // 208: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	48,  // 209: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	52,  // 210: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	54,  // 211: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	58,  // 212: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	60,  // 213: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	62,  // 214: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	64,  // 215: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	68,  // 216: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	66,  // 217: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	70,  // 218: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	72,  // 219: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	74,  // 220: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	40,  // 221: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	92,  // 222: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	104, // 223: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	108, // 224: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	110, // 225: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	112, // 226: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	114, // 227: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	116, // 228: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	118, // 229: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	121, // 230: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	123, // 231: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	127, // 232: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	129, // 233: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	131, // 234: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	133, // 235: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	135, // 236: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	125, // 237: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	76,  // 238: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	78,  // 239: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	84,  // 240: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	86,  // 241: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	88,  // 242: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	101, // 243: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	99,  // 244: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 245: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 246: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 247: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	10,  // 248: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 249: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	16,  // 250: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	19,  // 251: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	22,  // 252: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	26,  // 253: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	156, // 254: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	138, // 255: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	147, // 256: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	149, // 257: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	141, // 258: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	144, // 259: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	152, // 260: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	154, // 261: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	30,  // 262: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	32,  // 263: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	34,  // 264: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	36,  // 265: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	39,  // 266: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	43,  // 267: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	45,  // 268: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	47,  // 269: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	49,  // 270: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	53,  // 271: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	55,  // 272: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	59,  // 273: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	61,  // 274: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	63,  // 275: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	65,  // 276: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	69,  // 277: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	67,  // 278: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	71,  // 279: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	73,  // 280: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	75,  // 281: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	41,  // 282: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	93,  // 283: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	105, // 284: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	109, // 285: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	111, // 286: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	113, // 287: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	115, // 288: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	117, // 289: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	119, // 290: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	122, // 291: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	124, // 292: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	128, // 293: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	130, // 294: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	132, // 295: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	134, // 296: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	136, // 297: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	126, // 298: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	77,  // 299: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	79,  // 300: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	85,  // 301: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	87,  // 302: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	89,  // 303: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	103, // 304: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	100, // 305: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 306: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 307: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 308: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	248, // [248:309] is the sub-list for method output_type
-	187, // [187:248] is the sub-list for method input_type
-	187, // [187:187] is the sub-list for extension type_name
-	187, // [187:187] is the sub-list for extension extendee
-	0,   // [0:187] is the sub-list for field type_name
+	175, // 149: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	169, // 150: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	169, // 151: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	192, // 152: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	192, // 153: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	193, // 154: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	193, // 155: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	184, // 156: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	140, // 157: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	194, // 158: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	190, // 159: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	142, // 160: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	145, // 161: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	151, // 162: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	112, // 163: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	116, // 164: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	121, // 165: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	148, // 166: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	145, // 167: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	195, // 168: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	195, // 169: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	193, // 170: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	193, // 171: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	196, // 172: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	196, // 173: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	171, // 174: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	157, // 175: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	28,  // 176: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	158, // 177: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	158, // 178: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	159, // 179: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	160, // 180: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	171, // 181: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	196, // 182: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	197, // 183: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	171, // 184: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	171, // 185: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	95,  // 186: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	171, // 187: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	8,   // 188: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 189: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	15,  // 190: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	18,  // 191: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	21,  // 192: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	25,  // 193: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	155, // 194: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	137, // 195: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	146, // 196: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	148, // 197: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	139, // 198: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	143, // 199: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	151, // 200: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	153, // 201: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	29,  // 202: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	31,  // 203: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	33,  // 204: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	35,  // 205: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	38,  // 206: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	42,  // 207: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	44,  // 208: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	46,  // 209: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	48,  // 210: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	52,  // 211: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	54,  // 212: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	58,  // 213: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	60,  // 214: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	62,  // 215: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	64,  // 216: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	68,  // 217: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	66,  // 218: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	70,  // 219: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	72,  // 220: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	74,  // 221: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	40,  // 222: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	92,  // 223: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	104, // 224: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	108, // 225: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	110, // 226: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	112, // 227: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	114, // 228: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	116, // 229: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	118, // 230: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	121, // 231: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	123, // 232: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	127, // 233: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	129, // 234: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	131, // 235: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	133, // 236: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	135, // 237: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	125, // 238: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	76,  // 239: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	78,  // 240: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	84,  // 241: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	86,  // 242: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	88,  // 243: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	101, // 244: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	99,  // 245: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 246: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 247: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 248: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	10,  // 249: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 250: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	16,  // 251: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	19,  // 252: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	22,  // 253: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	26,  // 254: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	156, // 255: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	138, // 256: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	147, // 257: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	149, // 258: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	141, // 259: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	144, // 260: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	152, // 261: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	154, // 262: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	30,  // 263: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	32,  // 264: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	34,  // 265: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	36,  // 266: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	39,  // 267: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	43,  // 268: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	45,  // 269: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	47,  // 270: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	49,  // 271: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	53,  // 272: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	55,  // 273: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	59,  // 274: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	61,  // 275: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	63,  // 276: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	65,  // 277: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	69,  // 278: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	67,  // 279: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	71,  // 280: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	73,  // 281: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	75,  // 282: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	41,  // 283: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	93,  // 284: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	105, // 285: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	109, // 286: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	111, // 287: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	113, // 288: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	115, // 289: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	117, // 290: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	119, // 291: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	122, // 292: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	124, // 293: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	128, // 294: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	130, // 295: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	132, // 296: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	134, // 297: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	136, // 298: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	126, // 299: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	77,  // 300: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	79,  // 301: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	85,  // 302: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	87,  // 303: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	89,  // 304: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	103, // 305: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	100, // 306: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 307: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 308: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 309: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	249, // [249:310] is the sub-list for method output_type
+	188, // [188:249] is the sub-list for method input_type
+	188, // [188:188] is the sub-list for extension type_name
+	188, // [188:188] is the sub-list for extension extendee
+	0,   // [0:188] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
