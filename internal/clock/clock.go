@@ -32,6 +32,7 @@ type Clock struct {
 	time     time.Time // the result of Now, when it was last asked for
 	asked    time.Time // when that was; only its monotonic reading is used
 	believed time.Time
+	saved    time.Time
 	doubt    *Doubt
 	borrowed bool // time comes from another agent or from Assume, and not from this machine
 }
@@ -58,7 +59,7 @@ func Open(path string, machine func() time.Time) *Clock {
 	c := &Clock{machine: machine, path: path, asked: time.Now(), time: machine().Round(0)}
 	text, _ := os.ReadFile(path)
 	if t, err := time.Parse(time.RFC3339Nano, strings.TrimSpace(string(text))); err == nil {
-		c.time, c.stored = t, true
+		c.time, c.saved, c.stored = t, t, true
 	}
 	c.believed = c.time
 	return c
@@ -76,7 +77,22 @@ func (c *Clock) Assume(t time.Time) {
 
 // Save stores the time for the next start.
 func (c *Clock) Save() error {
-	return atomicfile.Replace(c.path, []byte(c.Now().UTC().Format(time.RFC3339Nano)+"\n"), 0o600)
+	now := c.Now()
+	c.mu.Lock()
+	c.saved = now
+	c.mu.Unlock()
+	return atomicfile.Replace(c.path, []byte(now.UTC().Format(time.RFC3339Nano)+"\n"), 0o600)
+}
+
+// Saved returns the time of the last Save, which may have been before a restart. It is zero if there was none, and for a
+// nil Clock.
+func (c *Clock) Saved() time.Time {
+	if c == nil {
+		return time.Time{}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.saved
 }
 
 // advance judges the machine's clock, and returns its time. The caller holds mu.

@@ -83,6 +83,7 @@ var Methods = map[string]Method{
 	adminService + "Describe":  {Agents: Members, Verb: View},
 	adminService + "Images":    {Agents: Members, Verb: View},
 	adminService + "Events":    {Agents: Members | Above, Verb: View},
+	adminService + "Episodes":  {Agents: Members, Verb: View},
 	adminService + "Members":   {Agents: Members | Above, Verb: View},
 	adminService + "Conflicts": {Agents: Members, Verb: View},
 	adminService + "Deletions": {Agents: Members | Above, Verb: View},

@@ -170,6 +170,8 @@ type state struct {
 	archived []*catalogv1.ArchivedRollout // by end; replaced, never modified
 	undone   []*catalogv1.UndoneImage     // of rollouts that are not in rollouts; replaced, never modified
 
+	episodes sorted.Set[*catalogv1.Episode] // by number
+
 	groupLevel uint32 // see Snapshot.Level
 }
 
@@ -193,6 +195,7 @@ func New() *Machine {
 			conflicts:  sorted.New(lessConflict),
 			deletions:  newDeletionSet(),
 			frozenTags: newFrozenTags(),
+			episodes:   newEpisodes(),
 
 			rollouts: sorted.New(lessRollout),
 		},
@@ -302,6 +305,8 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 		err = m.setFreeze(k.SetFreeze)
 	case *catalogv1.Change_NoteFreezes:
 		err = m.noteFreezes(k.NoteFreezes)
+	case *catalogv1.Change_NoteEpisodes:
+		err = m.noteEpisodes(k.NoteEpisodes)
 	case *catalogv1.Change_AddFreezeException:
 		err = m.addFreezeException(k.AddFreezeException, actor)
 	case *catalogv1.Change_SetFreezesAbove:
@@ -361,6 +366,7 @@ func (m *Machine) Snapshot() *Snapshot {
 		s.conflicts = m.conflicts.Copy()
 		s.deletions = m.deletions.Copy()
 		s.frozenTags = m.frozenTags.Copy()
+		s.episodes = m.episodes.Copy()
 
 		s.rollouts = m.rollouts.Copy()
 		m.snap = s

@@ -34,6 +34,7 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //     A wave waits for its canaries: see rollout_canary.go. A rollback notices that a skipped group has returned.
 //     Settings of several kinds change in one step: see apply_settings.go.
 //     A catalog remembers the freezes below it, and what frozen tags show: see freeze_memory.go.
+//     A group stores the history of its problems: see episodes.go.
 //
 // Raise the constant when a level has been released and another rule must change.
 const FeatureLevel = 9
@@ -64,6 +65,7 @@ func (s *Snapshot) Level() uint32 { return s.groupLevel }
 func (s *Snapshot) Portable() *Snapshot {
 	portable := *s
 	portable.groupLevel = 0
+	portable.episodes = newEpisodes()
 	portable.freezesBelow, portable.frozenTags = nil, newFrozenTags() // the groups report their freezes again
 	return &portable
 }

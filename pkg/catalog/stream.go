@@ -109,6 +109,9 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 	for _, t := range s.frozenTags.Items() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_FrozenTag{FrozenTag: t}})
 	}
+	for _, e := range s.Episodes() {
+		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Episode{Episode: e}})
+	}
 	for rec := range s.Records() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Record{Record: s.withoutTraces(rec)}})
 	}
@@ -301,6 +304,8 @@ func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
 		if refusal = validateFrozenTags(k.FrozenTag); refusal == nil {
 			m.setFrozenTag(k.FrozenTag)
 		}
+	case *catalogv1.SnapshotItem_Episode:
+		m.episodes.Set(k.Episode)
 	case *catalogv1.SnapshotItem_ResyncSeen:
 		for _, s := range k.ResyncSeen.Refs {
 			ref, err := ParseRef(s)

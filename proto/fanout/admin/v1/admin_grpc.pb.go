@@ -38,6 +38,7 @@ const (
 	AdminService_Describe_FullMethodName          = "/fanout.admin.v1.AdminService/Describe"
 	AdminService_Images_FullMethodName            = "/fanout.admin.v1.AdminService/Images"
 	AdminService_Events_FullMethodName            = "/fanout.admin.v1.AdminService/Events"
+	AdminService_Episodes_FullMethodName          = "/fanout.admin.v1.AdminService/Episodes"
 	AdminService_Members_FullMethodName           = "/fanout.admin.v1.AdminService/Members"
 	AdminService_Version_FullMethodName           = "/fanout.admin.v1.AdminService/Version"
 	AdminService_Unpublish_FullMethodName         = "/fanout.admin.v1.AdminService/Unpublish"
@@ -138,6 +139,8 @@ type AdminServiceClient interface {
 	Images(ctx context.Context, in *ImagesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ImagesResponse], error)
 	// Events streams recent events and, with follow, new ones as they happen.
 	Events(ctx context.Context, in *EventsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[EventsResponse], error)
+	// Episodes returns the history of problems. It asks no other group.
+	Episodes(ctx context.Context, in *EpisodesRequest, opts ...grpc.CallOption) (*EpisodesResponse, error)
 	// Members lists the raft members of a group.
 	Members(ctx context.Context, in *MembersRequest, opts ...grpc.CallOption) (*MembersResponse, error)
 	// Version returns the version of the agent.
@@ -502,6 +505,16 @@ func (c *adminServiceClient) Events(ctx context.Context, in *EventsRequest, opts
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AdminService_EventsClient = grpc.ServerStreamingClient[EventsResponse]
+
+func (c *adminServiceClient) Episodes(ctx context.Context, in *EpisodesRequest, opts ...grpc.CallOption) (*EpisodesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EpisodesResponse)
+	err := c.cc.Invoke(ctx, AdminService_Episodes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
 
 func (c *adminServiceClient) Members(ctx context.Context, in *MembersRequest, opts ...grpc.CallOption) (*MembersResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -1054,6 +1067,8 @@ type AdminServiceServer interface {
 	Images(*ImagesRequest, grpc.ServerStreamingServer[ImagesResponse]) error
 	// Events streams recent events and, with follow, new ones as they happen.
 	Events(*EventsRequest, grpc.ServerStreamingServer[EventsResponse]) error
+	// Episodes returns the history of problems. It asks no other group.
+	Episodes(context.Context, *EpisodesRequest) (*EpisodesResponse, error)
 	// Members lists the raft members of a group.
 	Members(context.Context, *MembersRequest) (*MembersResponse, error)
 	// Version returns the version of the agent.
@@ -1245,6 +1260,9 @@ func (UnimplementedAdminServiceServer) Images(*ImagesRequest, grpc.ServerStreami
 }
 func (UnimplementedAdminServiceServer) Events(*EventsRequest, grpc.ServerStreamingServer[EventsResponse]) error {
 	return status.Error(codes.Unimplemented, "method Events not implemented")
+}
+func (UnimplementedAdminServiceServer) Episodes(context.Context, *EpisodesRequest) (*EpisodesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Episodes not implemented")
 }
 func (UnimplementedAdminServiceServer) Members(context.Context, *MembersRequest) (*MembersResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Members not implemented")
@@ -1662,6 +1680,24 @@ func _AdminService_Events_Handler(srv interface{}, stream grpc.ServerStream) err
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AdminService_EventsServer = grpc.ServerStreamingServer[EventsResponse]
+
+func _AdminService_Episodes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EpisodesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).Episodes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_Episodes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).Episodes(ctx, req.(*EpisodesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
 
 func _AdminService_Members_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(MembersRequest)
@@ -2452,6 +2488,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Describe",
 			Handler:    _AdminService_Describe_Handler,
+		},
+		{
+			MethodName: "Episodes",
+			Handler:    _AdminService_Episodes_Handler,
 		},
 		{
 			MethodName: "Members",

@@ -2316,6 +2316,7 @@ type Change struct {
 	//	*Change_SetGroupConfigs
 	//	*Change_ApplySettings
 	//	*Change_NoteFreezes
+	//	*Change_NoteEpisodes
 	Kind          isChange_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2718,6 +2719,15 @@ func (x *Change) GetNoteFreezes() *NoteFreezes {
 	return nil
 }
 
+func (x *Change) GetNoteEpisodes() *NoteEpisodes {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_NoteEpisodes); ok {
+			return x.NoteEpisodes
+		}
+	}
+	return nil
+}
+
 type isChange_Kind interface {
 	isChange_Kind()
 }
@@ -2923,6 +2933,11 @@ type Change_NoteFreezes struct {
 	NoteFreezes *NoteFreezes `protobuf:"bytes,130,opt,name=note_freezes,json=noteFreezes,proto3,oneof"`
 }
 
+type Change_NoteEpisodes struct {
+	// note_episodes changes the history of problems. Feature level 9.
+	NoteEpisodes *NoteEpisodes `protobuf:"bytes,140,opt,name=note_episodes,json=noteEpisodes,proto3,oneof"`
+}
+
 func (*Change_Found) isChange_Kind() {}
 
 func (*Change_Publish) isChange_Kind() {}
@@ -3002,6 +3017,8 @@ func (*Change_SetGroupConfigs) isChange_Kind() {}
 func (*Change_ApplySettings) isChange_Kind() {}
 
 func (*Change_NoteFreezes) isChange_Kind() {}
+
+func (*Change_NoteEpisodes) isChange_Kind() {}
 
 // ApplySettings changes settings of several kinds in one step. It is refused as a whole if one of its changes is
 // refused, or if the settings are no longer those that its author has read.
@@ -5080,6 +5097,7 @@ type SnapshotItem struct {
 	//	*SnapshotItem_Archived
 	//	*SnapshotItem_FreezeBelow
 	//	*SnapshotItem_FrozenTag
+	//	*SnapshotItem_Episode
 	Kind          isSnapshotItem_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5230,6 +5248,15 @@ func (x *SnapshotItem) GetFrozenTag() *FrozenTag {
 	return nil
 }
 
+func (x *SnapshotItem) GetEpisode() *Episode {
+	if x != nil {
+		if x, ok := x.Kind.(*SnapshotItem_Episode); ok {
+			return x.Episode
+		}
+	}
+	return nil
+}
+
 type isSnapshotItem_Kind interface {
 	isSnapshotItem_Kind()
 }
@@ -5294,6 +5321,11 @@ type SnapshotItem_FrozenTag struct {
 	FrozenTag *FrozenTag `protobuf:"bytes,31,opt,name=frozen_tag,json=frozenTag,proto3,oneof"`
 }
 
+type SnapshotItem_Episode struct {
+	// episode is a part of the history of problems. Feature level 9.
+	Episode *Episode `protobuf:"bytes,40,opt,name=episode,proto3,oneof"`
+}
+
 func (*SnapshotItem_Header) isSnapshotItem_Kind() {}
 
 func (*SnapshotItem_Record) isSnapshotItem_Kind() {}
@@ -5317,6 +5349,8 @@ func (*SnapshotItem_Archived) isSnapshotItem_Kind() {}
 func (*SnapshotItem_FreezeBelow) isSnapshotItem_Kind() {}
 
 func (*SnapshotItem_FrozenTag) isSnapshotItem_Kind() {}
+
+func (*SnapshotItem_Episode) isSnapshotItem_Kind() {}
 
 // SnapshotHeader contains the single values of the state.
 type SnapshotHeader struct {
@@ -9422,7 +9456,7 @@ var File_fanout_catalog_v1_catalog_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\n" +
-	"\x1ffanout/catalog/v1/catalog.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"|\n" +
+	"\x1ffanout/catalog/v1/catalog.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1ffanout/catalog/v1/episode.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"|\n" +
 	"\n" +
 	"Descriptor\x12\x1d\n" +
 	"\n" +
@@ -9584,7 +9618,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05level\x18\x04 \x01(\rR\x05level\x12!\n" +
 	"\ftime_doubted\x18\x05 \x01(\bR\vtimeDoubted\x12\x1a\n" +
 	"\bchecksum\x18\n" +
-	" \x01(\tR\bchecksum\"\xb2\x15\n" +
+	" \x01(\tR\bchecksum\"\xfb\x15\n" +
 	"\x06Change\x120\n" +
 	"\x05found\x18\x01 \x01(\v2\x18.fanout.catalog.v1.FoundH\x00R\x05found\x126\n" +
 	"\apublish\x18\x02 \x01(\v2\x1a.fanout.catalog.v1.PublishH\x00R\apublish\x12<\n" +
@@ -9630,7 +9664,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x11set_rate_override\x18e \x01(\v2\".fanout.catalog.v1.SetRateOverrideH\x00R\x0fsetRateOverride\x12P\n" +
 	"\x11set_group_configs\x18n \x01(\v2\".fanout.catalog.v1.SetGroupConfigsH\x00R\x0fsetGroupConfigs\x12I\n" +
 	"\x0eapply_settings\x18o \x01(\v2 .fanout.catalog.v1.ApplySettingsH\x00R\rapplySettings\x12D\n" +
-	"\fnote_freezes\x18\x82\x01 \x01(\v2\x1e.fanout.catalog.v1.NoteFreezesH\x00R\vnoteFreezesB\x06\n" +
+	"\fnote_freezes\x18\x82\x01 \x01(\v2\x1e.fanout.catalog.v1.NoteFreezesH\x00R\vnoteFreezes\x12G\n" +
+	"\rnote_episodes\x18\x8c\x01 \x01(\v2\x1f.fanout.catalog.v1.NoteEpisodesH\x00R\fnoteEpisodesB\x06\n" +
 	"\x04kind\"\xbf\x01\n" +
 	"\rApplySettings\x123\n" +
 	"\achanges\x18\x01 \x03(\v2\x19.fanout.catalog.v1.ChangeR\achanges\x12%\n" +
@@ -9798,7 +9833,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x03(\v2\x19.fanout.catalog.v1.PolicyR\bpolicies\x121\n" +
 	"\x06freeze\x18\v \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\x127\n" +
 	"\breleased\x18\x14 \x03(\v2\x1b.fanout.catalog.v1.ReleasedR\breleased\x12!\n" +
-	"\fpruned_early\x18( \x01(\x04R\vprunedEarly\"\xe0\x05\n" +
+	"\fpruned_early\x18( \x01(\x04R\vprunedEarly\"\x98\x06\n" +
 	"\fSnapshotItem\x12;\n" +
 	"\x06header\x18\x01 \x01(\v2!.fanout.catalog.v1.SnapshotHeaderH\x00R\x06header\x123\n" +
 	"\x06record\x18\x02 \x01(\v2\x19.fanout.catalog.v1.RecordH\x00R\x06record\x123\n" +
@@ -9813,7 +9848,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\barchived\x18\x15 \x01(\v2\".fanout.catalog.v1.ArchivedRolloutH\x00R\barchived\x12>\n" +
 	"\ffreeze_below\x18\x1e \x01(\v2\x19.fanout.catalog.v1.FreezeH\x00R\vfreezeBelow\x12=\n" +
 	"\n" +
-	"frozen_tag\x18\x1f \x01(\v2\x1c.fanout.catalog.v1.FrozenTagH\x00R\tfrozenTagB\x06\n" +
+	"frozen_tag\x18\x1f \x01(\v2\x1c.fanout.catalog.v1.FrozenTagH\x00R\tfrozenTag\x126\n" +
+	"\aepisode\x18( \x01(\v2\x1a.fanout.catalog.v1.EpisodeH\x00R\aepisodeB\x06\n" +
 	"\x04kind\"\xc3\n" +
 	"\n" +
 	"\x0eSnapshotHeader\x12\x16\n" +
@@ -10339,9 +10375,11 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*SetAuthority)(nil),          // 114: fanout.catalog.v1.SetAuthority
 	(*SetBudgets)(nil),            // 115: fanout.catalog.v1.SetBudgets
 	(*SetRateOverride)(nil),       // 116: fanout.catalog.v1.SetRateOverride
-	(*Access)(nil),                // 117: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 118: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 119: fanout.catalog.v1.RateOverride
+	(*NoteEpisodes)(nil),          // 117: fanout.catalog.v1.NoteEpisodes
+	(*Episode)(nil),               // 118: fanout.catalog.v1.Episode
+	(*Access)(nil),                // 119: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 120: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 121: fanout.catalog.v1.RateOverride
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	3,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
@@ -10426,159 +10464,161 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	22,  // 79: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
 	29,  // 80: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
 	98,  // 81: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
-	28,  // 82: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
-	67,  // 83: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
-	31,  // 84: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	4,   // 85: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	3,   // 86: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 87: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	106, // 88: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	106, // 89: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	35,  // 90: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	106, // 91: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	3,   // 92: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 93: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	7,   // 94: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	8,   // 95: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	15,  // 96: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 97: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	99,  // 98: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	7,   // 99: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	15,  // 100: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	7,   // 101: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	15,  // 102: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	16,  // 103: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	17,  // 104: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	25,  // 105: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	3,   // 106: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	106, // 107: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	106, // 108: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	106, // 109: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	47,  // 110: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	106, // 111: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	4,   // 112: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	25,  // 113: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	8,   // 114: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	68,  // 115: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	67,  // 116: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	93,  // 117: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	72,  // 118: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	57,  // 119: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	4,   // 120: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	16,  // 121: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	25,  // 122: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	59,  // 123: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	58,  // 124: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	47,  // 125: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	50,  // 126: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	68,  // 127: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	88,  // 128: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	93,  // 129: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
-	99,  // 130: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
-	7,   // 131: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	8,   // 132: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	106, // 133: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	17,  // 134: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	15,  // 135: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	67,  // 136: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	93,  // 137: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	93,  // 138: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	39,  // 139: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	40,  // 140: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	117, // 141: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	118, // 142: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	90,  // 143: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	72,  // 144: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	88,  // 145: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	74,  // 146: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	119, // 147: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	13,  // 148: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	61,  // 149: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	107, // 150: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	62,  // 151: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	62,  // 152: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	65,  // 153: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	107, // 154: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	105, // 155: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	63,  // 156: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	64,  // 157: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	107, // 158: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	107, // 159: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	3,   // 160: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 161: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	107, // 162: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	69,  // 163: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	60,  // 164: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	75,  // 165: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	79,  // 166: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	106, // 167: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	106, // 168: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	81,  // 169: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	71,  // 170: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	73,  // 171: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	69,  // 172: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	3,   // 173: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 174: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	70,  // 175: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	1,   // 176: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	106, // 177: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	71,  // 178: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	106, // 179: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	106, // 180: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	76,  // 181: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	73,  // 182: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	106, // 183: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	106, // 184: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	107, // 185: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	77,  // 186: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	76,  // 187: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	106, // 188: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	107, // 189: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	107, // 190: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	106, // 191: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	78,  // 192: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	106, // 193: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	106, // 194: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	106, // 195: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	107, // 196: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	80,  // 197: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 198: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	106, // 199: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	106, // 200: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	106, // 201: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	2,   // 202: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	68,  // 203: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	86,  // 204: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	87,  // 205: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	107, // 206: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	85,  // 207: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 208: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	107, // 209: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	78,  // 210: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	106, // 211: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	88,  // 212: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	106, // 213: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	67,  // 214: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	67,  // 215: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	106, // 216: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	106, // 217: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	94,  // 218: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	106, // 219: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	95,  // 220: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	93,  // 221: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	93,  // 222: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	93,  // 223: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	99,  // 224: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	100, // 225: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	101, // 226: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	4,   // 227: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	106, // 228: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	106, // 229: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	230, // [230:230] is the sub-list for method output_type
-	230, // [230:230] is the sub-list for method input_type
-	230, // [230:230] is the sub-list for extension type_name
-	230, // [230:230] is the sub-list for extension extendee
-	0,   // [0:230] is the sub-list for field type_name
+	117, // 82: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
+	28,  // 83: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
+	67,  // 84: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
+	31,  // 85: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	4,   // 86: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	3,   // 87: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 88: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	106, // 89: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	106, // 90: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	35,  // 91: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	106, // 92: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	3,   // 93: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 94: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	7,   // 95: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	8,   // 96: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	15,  // 97: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 98: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	99,  // 99: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	7,   // 100: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	15,  // 101: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	7,   // 102: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	15,  // 103: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	16,  // 104: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	17,  // 105: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	25,  // 106: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	3,   // 107: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	106, // 108: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	106, // 109: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	106, // 110: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	47,  // 111: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	106, // 112: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	4,   // 113: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	25,  // 114: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	8,   // 115: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	68,  // 116: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	67,  // 117: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	93,  // 118: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	72,  // 119: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	57,  // 120: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	4,   // 121: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	16,  // 122: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	25,  // 123: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	59,  // 124: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	58,  // 125: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	47,  // 126: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	50,  // 127: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	68,  // 128: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	88,  // 129: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	93,  // 130: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
+	99,  // 131: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
+	118, // 132: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
+	7,   // 133: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	8,   // 134: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	106, // 135: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	17,  // 136: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	15,  // 137: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	67,  // 138: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	93,  // 139: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	93,  // 140: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	39,  // 141: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	40,  // 142: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	119, // 143: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	120, // 144: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	90,  // 145: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	72,  // 146: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	88,  // 147: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	74,  // 148: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	121, // 149: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	13,  // 150: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	61,  // 151: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	107, // 152: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	62,  // 153: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	62,  // 154: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	65,  // 155: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	107, // 156: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	105, // 157: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	63,  // 158: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	64,  // 159: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	107, // 160: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	107, // 161: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	3,   // 162: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 163: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	107, // 164: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	69,  // 165: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	60,  // 166: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	75,  // 167: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	79,  // 168: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	106, // 169: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	106, // 170: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	81,  // 171: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	71,  // 172: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	73,  // 173: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	69,  // 174: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	3,   // 175: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 176: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	70,  // 177: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	1,   // 178: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	106, // 179: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	71,  // 180: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	106, // 181: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	106, // 182: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	76,  // 183: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	73,  // 184: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	106, // 185: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	106, // 186: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	107, // 187: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	77,  // 188: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	76,  // 189: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	106, // 190: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	107, // 191: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	107, // 192: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	106, // 193: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	78,  // 194: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	106, // 195: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	106, // 196: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	106, // 197: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	107, // 198: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	80,  // 199: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 200: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	106, // 201: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	106, // 202: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	106, // 203: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	2,   // 204: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	68,  // 205: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	86,  // 206: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	87,  // 207: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	107, // 208: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	85,  // 209: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 210: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	107, // 211: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	78,  // 212: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	106, // 213: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	88,  // 214: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	106, // 215: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	67,  // 216: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	67,  // 217: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	106, // 218: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	106, // 219: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	94,  // 220: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	106, // 221: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	95,  // 222: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	93,  // 223: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	93,  // 224: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	93,  // 225: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	99,  // 226: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	100, // 227: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	101, // 228: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	4,   // 229: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	106, // 230: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	106, // 231: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	232, // [232:232] is the sub-list for method output_type
+	232, // [232:232] is the sub-list for method input_type
+	232, // [232:232] is the sub-list for extension type_name
+	232, // [232:232] is the sub-list for extension extendee
+	0,   // [0:232] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -10588,6 +10628,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 	}
 	file_fanout_catalog_v1_access_proto_init()
 	file_fanout_catalog_v1_budget_proto_init()
+	file_fanout_catalog_v1_episode_proto_init()
 	file_fanout_catalog_v1_trust_proto_init()
 	file_fanout_catalog_v1_catalog_proto_msgTypes[17].OneofWrappers = []any{}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[25].OneofWrappers = []any{
@@ -10631,6 +10672,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_SetGroupConfigs)(nil),
 		(*Change_ApplySettings)(nil),
 		(*Change_NoteFreezes)(nil),
+		(*Change_NoteEpisodes)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[34].OneofWrappers = []any{}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[53].OneofWrappers = []any{
@@ -10646,6 +10688,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*SnapshotItem_Archived)(nil),
 		(*SnapshotItem_FreezeBelow)(nil),
 		(*SnapshotItem_FrozenTag)(nil),
+		(*SnapshotItem_Episode)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[59].OneofWrappers = []any{
 		(*Gate_Approval)(nil),
