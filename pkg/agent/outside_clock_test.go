@@ -13,6 +13,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 const oneDay = 24 * time.Hour
@@ -227,6 +228,14 @@ func TestClock_CatalogInTheFuture(t *testing.T) {
 		hq.supervised = true
 		hq.bootsWithClock(0)
 		hq.ready()
+		// Its databases have a date in the future, and it goes by that date until the province has confirmed its clock.
+		eventually(t, "headquarters believes its clock", func() error {
+			tree, err := ask[view.Tree](hq, "tree")
+			if err == nil && time.Since(*tree.AsOf).Abs() > time.Minute {
+				return fmt.Errorf("it goes by %s", tree.AsOf)
+			}
+			return err
+		})
 
 		later, _ := release()
 		for _, r := range []startedRollout{early, later} {
