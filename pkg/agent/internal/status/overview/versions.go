@@ -7,6 +7,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // versionTag matches tags such as 7, v2.5 and 2.5.0-rc.1. Its group has the numbers.
@@ -38,6 +39,7 @@ type Versions struct {
 	snap       *catalog.Snapshot
 	repository string
 	byDigest   map[string]string
+	promoted   map[string][]*catalogv1.RolloutItem // by repository; nil until it is needed
 }
 
 // Versions returns the versions in the current catalog.
@@ -71,13 +73,22 @@ func (v *Versions) read(repository string) {
 			add(image.Descriptor.GetDigest(), ref.Tag)
 		}
 	}
-	for _, r := range v.snap.Rollouts() {
-		for _, it := range r.GetItems() {
-			if it.GetRepository() == repository {
-				add(it.GetTarget().GetDigest(), it.GetSourceTag())
+	for _, it := range v.promotedInto(repository) {
+		add(it.GetTarget().GetDigest(), it.GetSourceTag())
+	}
+}
+
+// promotedInto returns what all rollouts have promoted into a repository.
+func (v *Versions) promotedInto(repository string) []*catalogv1.RolloutItem {
+	if v.promoted == nil {
+		v.promoted = map[string][]*catalogv1.RolloutItem{}
+		for _, r := range v.snap.Rollouts() {
+			for _, it := range r.GetItems() {
+				v.promoted[it.GetRepository()] = append(v.promoted[it.GetRepository()], it)
 			}
 		}
 	}
+	return v.promoted[repository]
 }
 
 // AddTo names the image that each site shows, or last showed.
