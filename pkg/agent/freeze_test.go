@@ -81,9 +81,13 @@ func testFreeze(t *testing.T) {
 		}
 		return nil
 	})
+	below, err := city.admin.SetFreeze(t.Context(), &adminv1.SetFreezeRequest{Thaw: true})
+	if err != nil || len(below.GetAbove()) != 1 || below.GetAbove()[0].GetGroup() != "hq/gd" {
+		t.Errorf("a thaw of the city does not name the province's freeze: %v %v", below, err)
+	}
 	for _, frozen := range []bool{true, false} { // the second request reports that nothing is frozen
 		r, err := gd.admin.SetFreeze(t.Context(), &adminv1.SetFreezeRequest{Thaw: true})
-		if err != nil || r.GetThawed() != frozen || r.GetFreeze() != nil {
+		if err != nil || r.GetThawed() != frozen || r.GetFreeze() != nil || len(r.GetAbove()) > 0 {
 			t.Errorf("thawed, %t: %v %v", frozen, r, err)
 		}
 	}

@@ -89,6 +89,8 @@ type Freeze struct {
 	Shorter []ShorterFreeze `json:"shorter,omitempty"`
 	// Thawed means that an active freeze was ended.
 	Thawed bool `json:"thawed,omitempty"`
+	// FrozenAbove are the groups above whose freezes still apply after a thaw.
+	FrozenAbove []string `json:"frozenAbove,omitempty"`
 }
 
 // ShorterFreeze is the number of refs whose freeze ends at the same earlier time.
@@ -107,6 +109,9 @@ func FreezeOf(group string, r *adminv1.SetFreezeResponse) Freeze {
 		doc.Frozen, doc.Reason, doc.By = true, f.GetReason(), f.GetBy()
 		doc.Since, doc.Until = moment(f.GetSince()), moment(f.GetUntil())
 	}
+	for _, above := range r.GetAbove() {
+		doc.FrozenAbove = append(doc.FrozenAbove, above.GetGroup())
+	}
 	for _, x := range r.GetShorter() {
 		doc.Shorter = append(doc.Shorter, ShorterFreeze{moment(x.GetUntil()), x.GetRefs(), x.GetExample()})
 	}
@@ -116,6 +121,13 @@ func FreezeOf(group string, r *adminv1.SetFreezeResponse) Freeze {
 // Text describes the freeze and how to end it.
 func (f Freeze) Text(s Style) string {
 	group := s.paint(bold, Clean(f.Group))
+	if len(f.FrozenAbove) > 0 {
+		text := group + " has no freeze of its own now.\nIts tags stay frozen by a group above.\n"
+		for _, above := range f.FrozenAbove {
+			text += "To end that freeze, run: fanoutctl thaw " + Clean(above) + "\n"
+		}
+		return text
+	}
 	if f.Thawed {
 		return group + " is no longer frozen; its tags are updated again\n"
 	}

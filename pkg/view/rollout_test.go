@@ -163,7 +163,9 @@ func rolloutDocuments() map[string]document {
 		}),
 		"freeze": view.FreezeOf("hq/guangdong", &adminv1.SetFreezeResponse{Freeze: &catalogv1.Freeze{Group: "hq/guangdong", Reason: "stocktaking in all shops", By: "li", Since: before(0), Until: before(-36 * time.Hour)},
 			Shorter: []*adminv1.SetFreezeResponse_Shorter{{Until: before(-time.Hour), Refs: 3, Example: "prod/web:1"}}}),
-		"thaw":         view.FreezeOf("hq/guangdong", &adminv1.SetFreezeResponse{Thawed: true}),
+		"thaw": view.FreezeOf("hq/guangdong", &adminv1.SetFreezeResponse{Thawed: true}),
+		"thaw_below": view.FreezeOf("hq/guangdong/shenzhen",
+			&adminv1.SetFreezeResponse{Thawed: true, Above: []*catalogv1.Freeze{{Group: "hq/guangdong"}}}),
 		"thaw_nothing": view.FreezeOf("hq/guangdong", &adminv1.SetFreezeResponse{}),
 	}
 }

@@ -51,7 +51,9 @@ func (s *GroupHandlers) SetFreeze(
 		if unchanged == "" {
 			s.Events.Normal("Thawed", "", group+", by "+actor)
 		}
-		return &adminv1.SetFreezeResponse{Thawed: unchanged == "" && !over}, nil
+		isOwn := func(f *catalogv1.Freeze) bool { return f.GetGroup() == group } // a follower may still have it
+		above := slices.DeleteFunc(s.Node.Catalog().Freezes(s.Env.Now()), isOwn)
+		return &adminv1.SetFreezeResponse{Thawed: unchanged == "" && !over, Above: above}, nil
 	}
 	s.Logger.Info("the group was frozen", "actor", actor, "until", req.GetUntil().AsTime(), "reason",
 		req.GetReason())
