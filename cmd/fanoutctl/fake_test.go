@@ -30,17 +30,18 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(ramdisk.Tests{M: m}) }
 // fake is an agent whose responses are functions. Without a function, the method is not implemented.
 type fake struct {
 	adminv1.UnimplementedAdminServiceServer
-	publish func(*adminv1.PublishRequest, grpc.ServerStreamingServer[adminv1.PublishResponse]) error
-	tree    func(*adminv1.TreeRequest, grpc.ServerStreamingServer[adminv1.TreeResponse]) error
-	where   func(*adminv1.WhereRequest, grpc.ServerStreamingServer[adminv1.WhereResponse]) error
-	images  func(*adminv1.ImagesRequest, grpc.ServerStreamingServer[adminv1.ImagesResponse]) error
-	events  func(*adminv1.EventsRequest, grpc.ServerStreamingServer[adminv1.EventsResponse]) error
-	members func(context.Context) (*adminv1.MembersResponse, error)
-	version func(context.Context) (*adminv1.VersionResponse, error)
-	add     func(*adminv1.AddMemberRequest) (*adminv1.AddMemberResponse, error)
-	remove  func(*adminv1.RemoveMemberRequest) (*adminv1.RemoveMemberResponse, error)
-	lead    func(*adminv1.LeadRequest) (*adminv1.LeadResponse, error)
-	forget  func(*adminv1.ForgetGroupRequest) (*adminv1.ForgetGroupResponse, error)
+	publish  func(*adminv1.PublishRequest, grpc.ServerStreamingServer[adminv1.PublishResponse]) error
+	tree     func(*adminv1.TreeRequest, grpc.ServerStreamingServer[adminv1.TreeResponse]) error
+	where    func(*adminv1.WhereRequest, grpc.ServerStreamingServer[adminv1.WhereResponse]) error
+	images   func(*adminv1.ImagesRequest, grpc.ServerStreamingServer[adminv1.ImagesResponse]) error
+	events   func(*adminv1.EventsRequest, grpc.ServerStreamingServer[adminv1.EventsResponse]) error
+	episodes func(*adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error)
+	members  func(context.Context) (*adminv1.MembersResponse, error)
+	version  func(context.Context) (*adminv1.VersionResponse, error)
+	add      func(*adminv1.AddMemberRequest) (*adminv1.AddMemberResponse, error)
+	remove   func(*adminv1.RemoveMemberRequest) (*adminv1.RemoveMemberResponse, error)
+	lead     func(*adminv1.LeadRequest) (*adminv1.LeadResponse, error)
+	forget   func(*adminv1.ForgetGroupRequest) (*adminv1.ForgetGroupResponse, error)
 
 	unpublish func(*adminv1.UnpublishRequest) (*adminv1.UnpublishResponse, error)
 	undo      func(*adminv1.UndoRequest) (*adminv1.UndoResponse, error)

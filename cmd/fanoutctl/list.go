@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 
@@ -12,7 +11,6 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
-	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
@@ -76,58 +74,4 @@ func (a *app) tellBelow(ctx context.Context, c *client.Client, req *adminv1.Imag
 		fmt.Fprintf(a.stderr, "There is no repository %s. To list those below it, run: fanoutctl images '%[1]s/**'\n", screen.Clean(name))
 	}
 	return err
-}
-
-func (a *app) eventsCommand() *cobra.Command {
-	var follow bool
-	var of string
-	cmd := &cobra.Command{
-		Use:   "events",
-		Short: "Show recent events",
-		Long: `Show the latest events that the agent remembers, oldest first, one per line. Identical consecutive
-events are shown once, with a count. With --follow, the command also prints new events, and
-continues when the agent restarts. It ends with Ctrl-C, or with exit code 0 after --timeout.
-
-With --for, show events about one group, site or ref, collected from all agents concerned in the
-agent's group and below. An agent that could not be asked is listed as a NotAsked event. If a name
-is ambiguous, write group/NAME, site/NAME or ref/NAME. With --follow, the ref may be one that is
-not pushed yet; include its tag.`,
-		Example: `  fanoutctl events
-  fanoutctl events --follow
-  fanoutctl events --for team/app:1.4 --follow
-  fanoutctl events -o json | jq 'select(.type == "Warning")'`,
-		Args:              noArgs,
-		ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			err := a.events(cmd.Context(), of, follow)
-			if follow && errors.Is(err, errTimeout) {
-				return nil
-			}
-			return err
-		},
-	}
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "continue with new events")
-	cmd.Flags().StringVar(&of, "for", "", "show only events about this group, site or ref, from all agents concerned")
-	a.completeFlag(cmd, "for", a.completeNames)
-	return cmd
-}
-
-func (a *app) events(ctx context.Context, of string, follow bool) error {
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
-		came := false
-		var shown view.EventCursor
-		p := a.newDisplay()
-		p.frame = nil
-		return a.persist(ctx, c, &came, p.note, func(ctx context.Context) error {
-			before := shown.Clone() // events up to here were shown before the connection was lost
-			return client.Each(ctx, limit(follow), c.Events, &adminv1.EventsRequest{Follow: follow, Of: of}, func(r *adminv1.EventsResponse) error {
-				came = true
-				if !before.Before(r) {
-					return nil
-				}
-				shown.Note(r)
-				return a.printLine(view.EventOf(r))
-			})
-		})
-	})
 }

@@ -78,10 +78,13 @@ func (c *Clock) Assume(t time.Time) {
 // Save stores the time for the next start.
 func (c *Clock) Save() error {
 	now := c.Now()
+	if err := atomicfile.Replace(c.path, []byte(now.UTC().Format(time.RFC3339Nano)+"\n"), 0o600); err != nil {
+		return err
+	}
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.saved = now
-	c.mu.Unlock()
-	return atomicfile.Replace(c.path, []byte(now.UTC().Format(time.RFC3339Nano)+"\n"), 0o600)
+	return nil
 }
 
 // Saved returns the time of the last Save, which may have been before a restart. It is zero if there was none, and for a

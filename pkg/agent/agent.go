@@ -57,6 +57,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/bugreport"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/episodes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/report"
@@ -158,6 +159,8 @@ type Agent struct {
 	history          *history.History
 	sharing          *sharing.Detector
 	overview         *overview.Overview
+	recorder         *episodes.Recorder
+	ranUntil         time.Time // when the agent last ran before this start; zero if that is not known
 	deliverer        *deliver.Deliverer
 	publisher        *publish.Publisher
 	collection       *holds.Collection

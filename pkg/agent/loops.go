@@ -14,7 +14,7 @@ type loop = func(ctx context.Context)
 func (a *Agent) loops() []loop {
 	loops := []loop{
 		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.rollouts.Run, a.applyInitialAccess, a.watchFaults, a.space.Run,
-		func(ctx context.Context) { a.Events.ReportContacts(ctx, a.Node, a.Config.Group) },
+		a.recorder.Run,
 	}
 	if a.env.Clock != nil {
 		checker := &timesync.Checker{

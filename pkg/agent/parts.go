@@ -24,6 +24,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/episodes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/report"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
@@ -125,6 +126,9 @@ func (a *Agent) buildHistory() (err error) {
 		History: a.history, Store: a.Store, Router: a.router, Explainer: a.explainer,
 		Compare: func(ref catalog.Ref) { a.queue.AddUnlessWaiting(queue.KeyOf(ref)) },
 	})
+	a.recorder = &episodes.Recorder{
+		Config: a.Config, Env: a.env, Node: a.Node, Overview: a.overview, Events: a.Events, Logger: a.Logger, RanUntil: a.ranUntil,
+	}
 	return err
 }
 

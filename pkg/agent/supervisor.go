@@ -207,6 +207,7 @@ func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
 	if err != nil {
 		return nil, err
 	}
+	a.ranUntil = a.env.Clock.Saved()
 	if os.MkdirAll(cfg.DataDir, 0o750) == nil { // otherwise the agent reports it
 		_ = a.env.Clock.Save() // before a database gets a date from a wrong clock
 	}

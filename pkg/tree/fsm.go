@@ -25,6 +25,10 @@ import (
 // the error.
 type fsm struct {
 	changed notify.Notifier
+	// applied notifies when the index has changed, also by an entry of which changed says nothing.
+	applied notify.Notifier
+	// logRead is set when the log of the start was found to be applied: see Node.LogRead.
+	logRead atomic.Bool
 	// reconfigured notifies when a change of the servers or their votes was applied.
 	reconfigured notify.Notifier
 	// full receives when enough log was applied for a snapshot.
@@ -106,8 +110,16 @@ func (f *fsm) Apply(log *raft.Log) any {
 		default:
 		}
 	}
-	f.changed.Notify()
+	f.applied.Notify()
+	// Nobody acts on the history of problems. But after a start, watchers wait for the last entry of the log.
+	if !onlyEpisodes(cmd) || !f.logRead.Load() {
+		f.changed.Notify()
+	}
 	return results
+}
+
+func onlyEpisodes(cmd *catalogv1.Command) bool {
+	return len(cmd.GetChanges()) == 1 && cmd.GetChanges()[0].GetNoteEpisodes() != nil
 }
 
 // fail breaks the fsm for good. f.mu is held.
@@ -158,6 +170,7 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	meta := raftio.MetaOf(r)
 	f.bytes, f.index, f.restored = 0, meta.Index, true
 	f.configuration.Store(&meta.Configuration)
+	f.applied.Notify()
 	f.reconfigured.Notify()
 	f.changed.Notify()
 	return nil

@@ -78,9 +78,7 @@ type Node struct {
 
 	raft atomic.Pointer[raft.Raft] // while Run runs
 	// caughtUp caches a true result of CaughtUp.
-	caughtUp atomic.Bool
-	// logRead caches a true result of LogRead.
-	logRead          atomic.Bool
+	caughtUp         atomic.Bool
 	lastIndexAtStart uint64                      // of the raft log when Run began
 	disk             atomic.Pointer[raftio.Disk] // set once Run has opened it
 	leadership       atomic.Pointer[leadership]  // while this member is the root

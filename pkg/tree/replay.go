@@ -36,7 +36,7 @@ func (n *Node) hasVoteIn(conf raft.Configuration) bool {
 // catalog is older than before the restart, as raft applies entries only when a leader confirms that they are
 // committed. Once true, the result stays true while Run runs.
 func (n *Node) LogRead() bool {
-	if n.logRead.Load() {
+	if n.fsm.logRead.Load() {
 		return true
 	}
 	r, disk := n.raft.Load(), n.disk.Load()
@@ -53,6 +53,6 @@ func (n *Node) LogRead() bool {
 			return false
 		}
 	}
-	n.logRead.Store(true)
+	n.fsm.logRead.Store(true)
 	return true
 }

@@ -76,7 +76,7 @@ func (n *Node) syncOnce(ctx context.Context) (uint64, error) {
 
 // waitApplied waits until this member has applied an index of the log.
 func (n *Node) waitApplied(ctx context.Context, index uint64) error {
-	changed, stop := n.fsm.changed.Watch()
+	changed, stop := n.fsm.applied.Watch()
 	defer stop()
 	for n.fsm.reached() < index {
 		select {

@@ -294,6 +294,8 @@ type Event struct {
 	Count         uint32     `json:"count"`
 	First         *time.Time `json:"first,omitempty"`
 	Error         string     `json:"error,omitempty"` // the full error, if the message summarizes one
+	// Problem is set if the event is the start or the end of one.
+	Problem *Episode `json:"problem,omitempty"`
 }
 
 // Members is the document of `member list`.

@@ -92,6 +92,8 @@ func sourceOf(name string, fabric Fabric) source {
 		return conflictSource(fabric)
 	case kind == "problems" && !named:
 		return problemSource(fabric)
+	case kind == "history" && !named:
+		return historySource(fabric)
 	case kind == "events" && !named:
 		return eventSource(fabric)
 	}

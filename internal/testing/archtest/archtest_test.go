@@ -55,7 +55,7 @@ var agentLayers = []string{
 	"retention/holds",
 	"replicate/deliver replicate/publish replicate/audit replicate/deltas retention/purge retention/expiry rollout link/traffic",
 	"replicate/keeper replicate/sweep status/overview",
-	"status/report status/diagnose replicate/seed",
+	"status/report status/diagnose status/episodes replicate/seed",
 	"rollout/promotion retention/pins",
 	"api/admin api/standby",
 	"api/readers",

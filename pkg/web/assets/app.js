@@ -12,6 +12,7 @@ import { refPage } from "./pages-ref.js";
 import { whyPage } from "./pages-why.js";
 import { rolloutPage, rolloutsPage } from "./pages-rollouts.js";
 import { conflictsPage, eventsPage, imagesPage } from "./pages-lists.js";
+import { historyPage } from "./pages-history.js";
 import { linkPage, linksPage } from "./pages-links.js";
 import { command, link } from "./parts.js";
 import { unpublishedNote } from "./unpublished.js";
@@ -40,6 +41,7 @@ const routes = [
   [/^\/why\/([^/]+)\/(.+)$/, (site, ref) => whyPage(live, site, ref), "images"],
   [/^\/rollouts$/, () => rolloutsPage(live), "rollouts"], [/^\/rollout\/(.+)$/, (id) => rolloutPage(live, id), "rollouts"],
   [/^\/links$/, () => linksPage(live), "links"], [/^\/link\/(.+)$/, (group) => linkPage(live, group), "links"],
+  [/^\/history$/, () => historyPage(live), "history"],
   [/^\/conflicts$/, () => conflictsPage(live), "conflicts"], [/^\/events$/, () => eventsPage(live, () => me), "events"],
 ];
 
@@ -99,7 +101,7 @@ function bar() {
   const status = !live.heard ? t("connecting") : live.connected() ? t(on ? "live" : "notlive") : t("stale", span(live.age()));
   swap(top,
     h("a", { class: "brand", href: "#/", "data-key": "brand" }, "fanout"),
-    h("nav", { "aria-label": t("nav") }, tab("tree", "/"), tab("images", "/images"), tab("rollouts", "/rollouts"), tab("links", "/links"), tab("conflicts", "/conflicts"), tab("events", "/events")),
+    h("nav", { "aria-label": t("nav") }, tab("tree", "/"), tab("images", "/images"), tab("rollouts", "/rollouts"), tab("links", "/links"), tab("conflicts", "/conflicts"), tab("history", "/history"), tab("events", "/events")),
     h("div", { class: "corner" },
       h("span", { class: "status" }, user ? h("span", { class: "served" }, user) : null, me.site && live.connected() ? h("span", { class: "served" }, t("served", me.site)) : null, h("span", { class: "state " + (on ? "good" : "bad"), title: on ? t("live.label") : "" }, glyph(on ? "synced" : "degraded", 14), h("span", {}, status))),
       login && !withKey ? h("button", { type: "button", "data-do": "logout", "data-key": "logout", "aria-label": t("logout.label", user) }, t("logout")) : null,

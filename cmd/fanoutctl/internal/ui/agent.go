@@ -119,3 +119,9 @@ func may(roles *adminv1.AccessResponse, group string, rollout *catalogv1.Rollout
 	return access.Check(table, person, action) == nil &&
 		(c.Verb != catalog.SteerApprove || access.MayApprove(table, person, rollout.GetActor()) == nil)
 }
+
+// Episodes answers the page of the history.
+func (a Agent) Episodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
+	req.Of = cmp.Or(req.GetOf(), a.Region)
+	return client.Call(ctx, a.Client.Episodes, req)
+}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/episodes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -23,6 +24,7 @@ import (
 // EventHandlers show the events of this agent and of others.
 type EventHandlers struct {
 	*Base
+	Recorder *episodes.Recorder
 }
 
 const (

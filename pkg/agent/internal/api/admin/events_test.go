@@ -116,7 +116,7 @@ func (s noEvents) Context() context.Context { return s.ctx }
 // agent.
 func TestAboveAdmin_Events(t *testing.T) {
 	for _, req := range []*adminv1.EventsRequest{{}, {Follow: true}, {Here: true}} {
-		if err := (&EventHandlers{&Base{Tunnel: true}}).Events(req, noEvents{ctx: t.Context()}); status.Code(err) != codes.InvalidArgument {
+		if err := (&EventHandlers{Base: &Base{Tunnel: true}}).Events(req, noEvents{ctx: t.Context()}); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("%v: %v", req, err)
 		}
 	}

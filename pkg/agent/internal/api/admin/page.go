@@ -75,6 +75,11 @@ func (p Page) Events(
 	return p.Server.Events(req, stream[adminv1.EventsResponse]{ctx: ctx, send: send})
 }
 
+// Episodes answers the page of the history.
+func (p Page) Episodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
+	return p.Server.Episodes(ctx, req)
+}
+
 // Conflicts implements web.Lists.
 func (p Page) Conflicts(ctx context.Context) (*adminv1.ConflictsResponse, error) {
 	return p.Server.Conflicts(ctx, &adminv1.ConflictsRequest{})

@@ -356,7 +356,11 @@ func (g *Guard) rule(m access.Method, c Caller, req any) func() error {
 		req = &adminv1.AllowDeletionsRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
 	}
 	action := g.action(m.VerbFor(req), req)
-	_, filtered := req.(*adminv1.TokensRequest) // its handler leaves out the groups that the person may not view
+	filtered := false
+	switch req.(type) {
+	case *adminv1.TokensRequest, *adminv1.EpisodesRequest: // their handlers leave out the groups that the person may not view
+		filtered = true
+	}
 	return func() error {
 		if g.Ready != nil && c.Name != access.Local { // an empty table would allow everything
 			if err := g.Ready(); err != nil {

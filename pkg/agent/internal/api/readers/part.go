@@ -115,6 +115,16 @@ func (p part) Events(ctx context.Context, req *adminv1.EventsRequest, send func(
 	return p.Page.Events(ctx, req, send)
 }
 
+// Episodes answers the page of the history.
+func (p part) Episodes(ctx context.Context, req *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error) {
+	r, err := p.Page.Episodes(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	r.Episodes = admin.EpisodesAbout(r.GetEpisodes(), p.sees)
+	return r, nil
+}
+
 // Conflicts implements web.Lists.
 func (p part) Conflicts(ctx context.Context) (*adminv1.ConflictsResponse, error) {
 	if err := p.allowAll(); err != nil {

@@ -9,8 +9,10 @@ import (
 )
 
 // Problems returns the list that fanoutctl status makes of this agent's answers.
-func (o *Overview) Problems() []view.Problem {
-	tree := view.TreeOf(o.Tree(""))
+func (o *Overview) Problems() []view.Problem { return o.ProblemsIn(view.TreeOf(o.Tree(""))) }
+
+// ProblemsIn is Problems for a caller that already has the whole tree.
+func (o *Overview) ProblemsIn(tree view.Tree) []view.Problem {
 	if !tree.WholeFabric() {
 		return tree.Problems()
 	}

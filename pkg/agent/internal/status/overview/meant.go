@@ -147,6 +147,28 @@ func (n meaning) group(text string) (string, error) {
 	}
 }
 
+// FindPlace returns the group that a name means, or else the site and its group. Both are empty for other names. A group
+// comes first, since its only site often has the same name.
+func (o *Overview) FindPlace(text string) (group, site string, err error) {
+	view := o.Node.Health()
+	groups := groupsNamed(view, text)
+	if len(groups) == 0 {
+		groups = groupsNamed(view, strings.TrimPrefix(text, "group/"))
+	}
+	h := FindSite(view, strings.TrimPrefix(text, "site/"))
+	switch {
+	case h != nil && slices.Contains(groups, h.GetGroup()):
+		return h.GetGroup(), "", nil
+	case h != nil:
+		return h.GetGroup(), h.GetSite(), nil
+	case len(groups) == 1:
+		return groups[0], "", nil
+	case len(groups) > 1:
+		return "", "", ambiguous(text, groups)
+	}
+	return "", "", nil
+}
+
 // ref returns a ref or a repository with its name in the catalog.
 func (n meaning) ref(text string) (string, error) {
 	p := pasted.Parse(text)

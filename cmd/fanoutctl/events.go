@@ -1,0 +1,252 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+const (
+	// defaultHistory is how far back problems are shown without --since.
+	defaultHistory = 24 * time.Hour
+	// historyPatience is how long the leader is waited for if the history was not asked for by --since.
+	historyPatience = 5 * time.Second
+	// historyEvery is how often --follow asks for the history.
+	historyEvery = 2 * time.Second
+	// historyOverlap is how much of the previous answer it asks for again, since the clocks of two leaders may differ.
+	historyOverlap = 10 * time.Minute
+)
+
+func (a *app) eventsCommand() *cobra.Command {
+	l := &eventList{app: a}
+	cmd := &cobra.Command{
+		Use:   "events",
+		Short: "Show recent events, and when problems began and ended",
+		Long: `Show the latest events that the agent remembers, and the problems of the last day, oldest first, one
+per line. What happens again and again is shown once, with a count. With --follow, the command also
+prints new events, and continues when the agent restarts. It ends with Ctrl-C, or with exit code 0
+after --timeout.
+
+With --since, show only when problems began and ended. They are kept for 30 days, also for sites that
+are offline now. --all adds the other events of that time, as far as the agents remember them.
+
+With --for, show the problems of one site, or of a group and the groups below it. Other events about
+that group, site or ref are collected from all agents concerned. An agent that could not be asked is
+listed as a NotAsked event. If a name is ambiguous, write group/NAME, site/NAME or ref/NAME. With
+--follow, the ref may be one that is not pushed yet; include its tag.`,
+		Example: `  fanoutctl events
+  fanoutctl events --since 12h --for guangdong
+  fanoutctl events --follow
+  fanoutctl events --for team/app:1.4 --follow
+  fanoutctl events -o json | jq 'select(.type == "Warning")'`,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := l.parseSince(); err != nil {
+				return err
+			}
+			err := a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				p := a.newDisplay()
+				p.frame = nil
+				return a.persist(ctx, c, &l.came, p.note, func(ctx context.Context) error { return l.show(ctx, c) })
+			})
+			if l.follow && errors.Is(err, errTimeout) {
+				return nil
+			}
+			return err
+		},
+	}
+	cmd.Flags().BoolVarP(&l.follow, "follow", "f", false, "continue with new events")
+	cmd.Flags().StringVar(&l.next.Of, "for", "", "show only events about this group, site or ref, from all agents concerned")
+	cmd.Flags().StringVar(&l.since, "since", "", "show the problems since an RFC 3339 time, or of the last duration, such as 12h or 7d")
+	cmd.Flags().BoolVar(&l.all, "all", false, "with --since, also show the events that are not about problems")
+	a.completeFlag(cmd, "for", a.completeNames)
+	return cmd
+}
+
+// eventList merges the history of problems with the events that agents have in memory.
+type eventList struct {
+	app         *app
+	follow, all bool
+	since       string
+
+	next  adminv1.EpisodesRequest // asks for the part of the history that may have news
+	first *view.History           // the first answer
+
+	mu      sync.Mutex // guards the output, and the following fields
+	came    bool       // the agent has answered on this connection
+	history view.HistoryCursor
+	waiting []view.Event // of the history; each is printed before the first later event of an agent
+	shown   view.EventCursor
+}
+
+// parseSince leaves a duration to the agent, since the clock of this machine may differ.
+func (l *eventList) parseSince() error {
+	if l.since == "" {
+		l.next.Last = durationpb.New(defaultHistory)
+		return nil
+	}
+	if at, err := time.Parse(time.RFC3339, l.since); err == nil {
+		l.next.Since = timestamppb.New(at)
+		return nil
+	}
+	now := time.Now()
+	at, err := past(l.since, now)
+	l.next.Last = durationpb.New(now.Sub(at))
+	return err
+}
+
+// show prints events until the end, or until the connection is lost.
+func (l *eventList) show(ctx context.Context, c *client.Client) error {
+	r, err := l.askHistory(ctx, c)
+	switch {
+	case err != nil && l.since == "": // an agent has its own events even if it is older, or has no leader
+		return l.showAgents(ctx, c, false)
+	case status.Code(err) == codes.Unimplemented:
+		return &advice.Problem{What: "the agent or the leader of its group is too old for --since",
+			Hint: "Upgrade the agents of that group, or run the command without --since."}
+	case err != nil:
+		return err
+	}
+	if l.first == nil {
+		l.first = new(view.HistoryOf(r))
+		if l.since != "" && r.GetGroup() != "" {
+			noteLimits(l.app.stderr, *l.first)
+		}
+	}
+	if r.GetGroup() == "" { // the name is that of a ref, or the agent will refuse it
+		return l.showAgents(ctx, c, false)
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	if l.since == "" || l.all {
+		g.Go(func() error { return l.showAgents(ctx, c, l.namesGroup(r.GetGroup())) })
+	} else if err := l.flush(); err != nil {
+		return err
+	}
+	if l.follow {
+		g.Go(func() error { return l.followHistory(ctx, c) })
+	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	return l.flush()
+}
+
+// namesGroup reports whether --for means a whole group, and not one of its sites.
+func (l *eventList) namesGroup(path string) bool {
+	name := strings.TrimPrefix(l.next.GetOf(), "group/")
+	return name == "" || strings.HasSuffix("/"+path, "/"+name)
+}
+
+// noteLimits says what the history can't know, so that few lines are not taken for a quiet night.
+func noteLimits(out io.Writer, h view.History) {
+	if h.RecordedSince.After(h.Since) {
+		fmt.Fprintf(out, "The history begins at %s.\n", h.RecordedSince.Format(time.DateTime+"Z"))
+	}
+	if h.Volatile {
+		fmt.Fprintln(out, "The history is not being stored, because the group has an older member or its leader's disk fails.")
+	}
+	if len(h.Episodes) == 0 {
+		fmt.Fprintln(out, "No problem was recorded in that time.")
+	}
+}
+
+// askHistory adds the news of the history to the waiting events.
+func (l *eventList) askHistory(ctx context.Context, c *client.Client) (*adminv1.EpisodesResponse, error) {
+	if l.since == "" && !l.follow {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, historyPatience)
+		defer cancel()
+	}
+	r, err := client.Call(ctx, c.Episodes, &l.next)
+	if err != nil {
+		return nil, err
+	}
+	l.next.Last, l.next.Since = nil, r.GetSince()
+	if recent := r.GetAsOf().AsTime().Add(-historyOverlap); recent.After(r.GetSince().AsTime()) {
+		l.next.Since = timestamppb.New(recent)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.came = l.came || l.follow // only then is it worth waiting for an agent that fails later
+	l.waiting = append(l.waiting, l.history.Events(r)...)
+	return r, nil
+}
+
+func (l *eventList) followHistory(ctx context.Context, c *client.Client) error {
+	for wait.Sleep(ctx, historyEvery) {
+		_, err := l.askHistory(ctx, c)
+		if status.Code(err) == codes.Unimplemented { // an older member leads now, so begin again
+			return status.Error(codes.Unavailable, "the leader of the group has changed")
+		}
+		if err != nil {
+			return err
+		}
+		if err := l.flush(); err != nil {
+			return err
+		}
+	}
+	if err := l.flush(); err != nil {
+		return err
+	}
+	return ctx.Err()
+}
+
+// showAgents prints the events that agents have in memory. withHistory leaves out the outages that the history tells.
+func (l *eventList) showAgents(ctx context.Context, c *client.Client, withHistory bool) error {
+	before := l.shown.Clone() // events up to here were shown before the connection was lost
+	req := &adminv1.EventsRequest{Follow: l.follow, Of: l.next.GetOf()}
+	return client.Each(ctx, limit(l.follow), c.Events, req, func(r *adminv1.EventsResponse) error {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.came = true
+		if !before.Before(r) {
+			return nil
+		}
+		l.shown.Note(r)
+		e, at := view.EventOf(r), r.GetTime().AsTime()
+		toldByHistory := withHistory && l.first.Tells(e)
+		tooOld := l.since != "" && at.Before(l.first.Since)
+		if toldByHistory || tooOld {
+			return nil
+		}
+		if err := l.printWaiting(func(w view.Event) bool { return !w.Time.After(at) }); err != nil {
+			return err
+		}
+		return l.app.printLine(e)
+	})
+}
+
+func (l *eventList) flush() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.printWaiting(func(view.Event) bool { return true })
+}
+
+// printWaiting prints the waiting events as long as they are due. The caller holds mu.
+func (l *eventList) printWaiting(due func(view.Event) bool) error {
+	for len(l.waiting) > 0 && due(l.waiting[0]) {
+		if err := l.app.printLine(l.waiting[0]); err != nil {
+			return err
+		}
+		l.waiting = l.waiting[1:]
+	}
+	return nil
+}

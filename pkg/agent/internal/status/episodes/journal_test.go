@@ -1,0 +1,121 @@
+package episodes
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+var evening = time.Date(2026, 11, 24, 20, 0, 0, 0, time.UTC)
+
+// treeOf returns a province and its city. Each is ok, off, unheard, or has a problem with a cause.
+func treeOf(province, city string) (t view.Tree) {
+	for _, x := range [][3]string{{"hq", "hq", "ok"}, {"hq/p", "p", province}, {"hq/p/c", "c", city}} {
+		m := view.Member{Site: x[1], State: map[string]string{"ok": "synced", "off": "unreachable", "unheard": "unknown"}[x[2]]}
+		if m.State == "" {
+			m.State, m.Cause = "degraded", x[2]
+		}
+		if x[2] != "forgotten" {
+			t.Groups = append(t.Groups, view.Group{Group: x[0], State: m.State, Members: []view.Member{m}})
+		}
+	}
+	return t
+}
+
+// play follows steps such as "60 ok quota", which are seconds and two states, and returns the episodes with their seconds.
+func play(script string) string {
+	now := evening
+	j := newJournal("hq", nil, now)
+	for step := range strings.SplitSeq("100 ok ok, "+script, ", ") {
+		var seconds int
+		var province, city string
+		switch step {
+		case "election":
+			j = newJournal("hq", j.all(), now)
+		case "clock back":
+			now = now.Add(-time.Hour)
+		default:
+			_, _ = fmt.Sscan(step, &seconds, &province, &city)
+		}
+		for t := treeOf(province, city); seconds > 0; seconds-- {
+			j.update(t, t.Problems(), now)
+			now = now.Add(time.Second)
+		}
+	}
+	var out []string
+	for _, e := range j.all()[1:] {
+		text := fmt.Sprintf("%s %s x%d %d-", e.GetSite(), e.GetCause(), e.GetCount(), e.GetStart().GetSeconds()-evening.Unix())
+		if e.GetEnd() != nil {
+			text += fmt.Sprint(e.GetEnd().GetSeconds() - evening.Unix())
+		}
+		out = append(out, text)
+	}
+	return strings.Join(out, ", ")
+}
+
+func TestJournal(t *testing.T) {
+	for name, c := range map[string][2]string{
+		"a restart":           {"5 ok off, 60 ok ok", ""},
+		"short breaks":        {"2 ok off, 8 ok ok, 2 ok off, 8 ok ok, 2 ok off, 8 ok ok", "c unreachable x3 100-122"},
+		"late reports":        {strings.Repeat("2 ok off, 1 ok no-parent, 7 ok ok, ", 3) + "1 ok ok", "c unreachable x3 100-122"},
+		"two outages":         {"50 ok off, 850 ok ok, 50 ok off", "c unreachable x1 100-150, c unreachable x1 1000-"},
+		"a city reconnects":   {"100 off off, 40 ok off, 60 ok ok", "p unreachable x1 100-200"},
+		"a city stays away":   {"100 off off, 100 ok off", "p unreachable x1 100-200, c unreachable x1 199-"},
+		"a hidden problem":    {"50 ok quota, 50 off off, 20 ok ok, 80 ok quota, 9 ok ok", "c quota x1 100-300, p unreachable x1 150-200"},
+		"a hidden outage":     {"50 ok off, 50 off off, 100 ok off", "c unreachable x1 100-, p unreachable x1 150-200"},
+		"a new leader":        {"50 ok quota, election, 20 unheard unheard, 20 off off, 60 ok quota", "c quota x1 100-"},
+		"lost in an election": {"election, 20 unheard unheard, 60 off off", "p unreachable x1 100-"},
+		"a forgotten group":   {"50 ok off, 1 ok forgotten", "c unreachable x1 100-150"},
+		"a clock goes back":   {"50 ok quota, clock back, 60 ok ok", "c quota x1 100-100"},
+	} {
+		if got := play(c[0]); got != c[1] {
+			t.Errorf("%s: got %q, want %q", name, got, c[1])
+		}
+	}
+}
+
+// A group that has reached the new leader between two looks needs no time to reconnect.
+func TestJournal_ShortContact(t *testing.T) {
+	j, before, after := newJournal("hq", nil, evening), treeOf("unheard", "unheard"), treeOf("off", "off")
+	after.Groups[1].Members[0].LastContact = new(evening.Add(time.Second))
+	j.update(before, before.Problems(), evening)
+	if news := j.update(after, after.Problems(), evening.Add(notableAfter)); len(news) != 1 {
+		t.Errorf("the news are %v", news)
+	}
+}
+
+func TestTrim(t *testing.T) {
+	j := newJournal("hq", nil, evening.Add(-2*Kept))
+	add := func(group string, ago time.Duration) *episode {
+		at := timestamppb.New(evening.Add(-ago))
+		e := &episode{Group: group, Summary: strings.Repeat("x", maxSummary), Start: at, End: at}
+		if group == "open" {
+			e.End = nil
+		}
+		j.put(e)
+		return e
+	}
+	kept := map[*episode]bool{
+		j.all()[0]: true, add("old", Kept+time.Hour): false, add("open", Kept+time.Hour): true, add("quiet", Kept-time.Hour): true,
+		add("noisy", 2*time.Hour): false,
+	}
+	for range 10_000 {
+		add("noisy", time.Hour)
+	}
+	kept[add("noisy", 0)] = true
+	clear(j.unsaved)
+	j.trim(evening)
+	for e, want := range kept {
+		if got := j.episodes[e.GetNumber()] != nil; got != want {
+			t.Errorf("episode %d of %q is kept: %v", e.GetNumber(), e.GetGroup(), got)
+		}
+	}
+	if note, _ := j.nextBatch(); j.bytes > trimBytes || len(note.GetDrop()) != maxBatch {
+		t.Errorf("%d bytes stay, and the first batch drops %d episodes", j.bytes, len(note.GetDrop()))
+	}
+}

@@ -1,0 +1,105 @@
+package episodes
+
+import (
+	"time"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const (
+	// reconnectTime is how long a group may need to find a parent that has returned, or has a new leader. It may first
+	// have to notice that its old connection is dead.
+	reconnectTime = time.Minute
+	// recheckTime is how long a site that has returned may need to find its problems again.
+	recheckTime = 30 * time.Second
+)
+
+// subject is a group, or one of its sites.
+type subject struct{ group, site string }
+
+func subjectOf(e *episode) subject { return subject{e.GetGroup(), e.GetSite()} }
+
+// contact is what the leader knows of a subject.
+type contact struct {
+	silent bool
+	since  time.Time // from when on it was silent, or was not
+	// hidden is the last time at which a silent subject had no way to report. It is zero if it has reported since.
+	hidden time.Time
+}
+
+// sight knows what the leader can see. The list of problems says nothing about the rest.
+type sight struct {
+	own      string // the leader's group
+	now      time.Time
+	subjects map[subject]contact
+}
+
+func (s *sight) update(tree view.Tree, problems []view.Problem, now time.Time) {
+	behindOutage := map[string]bool{}
+	for _, p := range problems {
+		for _, group := range p.Affected {
+			behindOutage[group] = behindOutage[group] || states.Site(p.State).Silent() && p.State != ""
+		}
+	}
+	next := make(map[subject]contact, len(s.subjects))
+	note := func(x subject, silent bool, lastContact *time.Time) {
+		c, known := s.subjects[x]
+		clockWentBack := now.Before(later(c.since, c.hidden))
+		if !known || c.silent != silent || clockWentBack {
+			c = contact{silent: silent, since: now}
+		}
+		cameAndWent := s.subjects != nil && lastContact != nil && lastContact.After(s.now) && !lastContact.After(now)
+		switch {
+		case !silent:
+		case behindOutage[x.group]:
+			c.hidden = now
+		case cameAndWent:
+			c.hidden = time.Time{}
+		case !known && x.group != s.own:
+			c.hidden = now
+		}
+		next[x] = c
+	}
+	for _, g := range tree.Groups {
+		allSilent := !g.Answers
+		for _, m := range g.Members {
+			silent := states.Site(m.State).Silent()
+			allSilent = allSilent && silent
+			note(subject{g.Group, m.Site}, silent, m.LastContact)
+		}
+		note(subject{group: g.Group}, allSilent, g.LastContact)
+	}
+	s.now, s.subjects = now, next
+}
+
+// believes reports whether a problem in the list is more than a report that has not arrived yet.
+func (s *sight) believes(e *episode) bool {
+	if e.GetCause() == causes.CauseUnheard {
+		return false
+	}
+	return !isOutage(e) || s.now.Sub(s.subjects[subjectOf(e)].hidden) >= reconnectTime
+}
+
+// wouldShow reports whether a problem would be in the list if it still existed.
+func (s *sight) wouldShow(e *episode) bool {
+	c, exists := s.subjects[subjectOf(e)]
+	switch {
+	case !exists: // it was removed from the tree
+		return true
+	case c.silent:
+		return false
+	}
+	return isOutage(e) || s.now.Sub(c.since) >= recheckTime
+}
+
+// changedLately reports whether the answers above may change without a new report.
+func (s *sight) changedLately() bool {
+	for _, c := range s.subjects {
+		if s.now.Sub(later(c.since, c.hidden)) < reconnectTime {
+			return true
+		}
+	}
+	return s.subjects == nil
+}

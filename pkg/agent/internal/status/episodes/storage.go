@@ -1,0 +1,96 @@
+package episodes
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+const (
+	// Kept is how long an episode is kept after its end.
+	Kept = 30 * 24 * time.Hour
+	// Above trimBytes, ended episodes are dropped. Above maxBytes, no new ones are recorded.
+	trimBytes, maxBytes = 3 << 20, 4 << 20
+	// maxBatch is the number of episodes in one raft entry.
+	maxBatch = 500
+	// flappingCount is the number of occurrences after which an episode is no longer saved at each change.
+	flappingCount = 10
+)
+
+// put adds or replaces an episode. It gives a number to a new one.
+func (j *journal) put(e *episode) {
+	if e.GetNumber() == 0 {
+		e.Number = j.number + 1
+	}
+	n := e.GetNumber()
+	j.bytes += proto.Size(e) - proto.Size(j.episodes[n])
+	j.episodes[n], j.unsaved[n], j.number = e, true, max(j.number, n)
+}
+
+func (j *journal) drop(e *episode) {
+	j.bytes -= proto.Size(e)
+	j.unsaved[e.GetNumber()] = true
+	delete(j.episodes, e.GetNumber())
+}
+
+func (j *journal) full() bool { return j.bytes > maxBytes }
+
+// all returns the episodes by their numbers.
+func (j *journal) all() (list []*episode) {
+	for _, n := range slices.Sorted(maps.Keys(j.episodes)) {
+		list = append(list, j.episodes[n])
+	}
+	return list
+}
+
+// trim drops the episodes that are too old. If the rest is too large, the group with the most episodes loses its oldest.
+func (j *journal) trim(now time.Time) {
+	byGroup := map[string][]*episode{}
+	for _, e := range j.all() {
+		switch {
+		case e.GetEnd() == nil || isOrigin(e):
+		case now.Sub(e.GetEnd().AsTime()) > Kept:
+			j.drop(e)
+		default:
+			byGroup[e.GetGroup()] = append(byGroup[e.GetGroup()], e)
+		}
+	}
+	groups := slices.Sorted(maps.Keys(byGroup))
+	for j.bytes > trimBytes && len(groups) > 0 {
+		largest := slices.MaxFunc(groups, func(a, b string) int { return len(byGroup[a]) - len(byGroup[b]) })
+		if len(byGroup[largest]) == 0 {
+			return
+		}
+		j.drop(byGroup[largest][0])
+		byGroup[largest] = byGroup[largest][1:]
+	}
+}
+
+// onlyFlapping reports whether all unsaved changes are those of problems that come and go.
+func (j *journal) onlyFlapping() bool {
+	for n := range j.unsaved {
+		if j.episodes[n].GetCount() <= flappingCount {
+			return false
+		}
+	}
+	return true
+}
+
+// nextBatch returns a change that saves some episodes, and their numbers. It is safe to apply it twice.
+func (j *journal) nextBatch() (*catalogv1.NoteEpisodes, []uint64) {
+	numbers := slices.Sorted(maps.Keys(j.unsaved))
+	numbers = numbers[:min(len(numbers), maxBatch)]
+	note := &catalogv1.NoteEpisodes{}
+	for _, n := range numbers {
+		if e := j.episodes[n]; e != nil {
+			note.Episodes = append(note.Episodes, e)
+		} else {
+			note.Drop = append(note.Drop, n)
+		}
+	}
+	return note, numbers
+}

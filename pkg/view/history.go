@@ -1,0 +1,215 @@
+package view
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// NotRecorded is the cause of an episode in which the recording group itself was down. Nothing is known of that time.
+const NotRecorded = "not-recorded"
+
+// History has the problems of some time.
+type History struct {
+	SchemaVersion int       `json:"schemaVersion"`
+	Since         time.Time `json:"since"`
+	AsOf          time.Time `json:"asOf"`
+	// RecordedSince is when the group began to record. Nothing is known of the time before.
+	RecordedSince time.Time `json:"recordedSince"`
+	// Volatile means that a restart of the leader would lose the latest episodes.
+	Volatile bool      `json:"volatile,omitempty"`
+	Episodes []Episode `json:"episodes"`
+}
+
+// Episode is a time in which a problem existed, once or again and again. Its first fields are those of Problem.
+type Episode struct {
+	ID       string            `json:"id"`
+	Cause    string            `json:"cause"`
+	Args     map[string]string `json:"args,omitempty"`
+	Severity Severity          `json:"severity"`
+	Subject  Subject           `json:"subject"`
+	State    string            `json:"state,omitempty"`
+	Summary  string            `json:"summary"`
+	Affected []string          `json:"affected,omitempty"`
+
+	// Start is that of the first occurrence. End is that of the last one, and absent while it lasts.
+	Start time.Time  `json:"start"`
+	End   *time.Time `json:"end,omitempty"`
+	Count uint32     `json:"count"`
+	// Seconds is how long all occurrences have lasted together.
+	Seconds float64 `json:"seconds"`
+
+	lastStart time.Time
+	groupLost bool
+}
+
+// HistoryOf converts a response.
+func HistoryOf(r *adminv1.EpisodesResponse) History {
+	h := History{SchemaVersion: SchemaVersion, Since: r.GetSince().AsTime(), AsOf: r.GetAsOf().AsTime(),
+		RecordedSince: cmp.Or(r.GetRecordedSince(), r.GetAsOf()).AsTime(), Volatile: r.GetVolatile(), Episodes: []Episode{}}
+	for _, e := range r.GetEpisodes() {
+		h.Episodes = append(h.Episodes, episodeOf(e, r))
+	}
+	return h
+}
+
+func episodeOf(e *catalogv1.Episode, r *adminv1.EpisodesResponse) Episode {
+	length := cmp.Or(e.GetEnd(), r.GetAsOf()).AsTime().Sub(e.GetStart().AsTime())
+	return Episode{ID: e.GetProblem(), Cause: e.GetCause(), Args: e.GetArgs(), Severity: Severity(e.GetSeverity()),
+		Subject: Subject{Group: e.GetGroup(), Site: e.GetSite(), Ref: e.GetRef(), Rollout: e.GetRollout()},
+		State:   e.GetState(), Summary: e.GetSummary(), Affected: e.GetAffected(),
+		Start: e.GetStart().AsTime(), End: moment(e.GetEnd()), Count: e.GetCount(), Seconds: max(0, length.Seconds()-e.GetPauseSeconds()),
+		lastStart: e.GetLastStart().AsTime(), groupLost: e.GetGroupLost()}
+}
+
+// maxApart is how many episodes of one problem get their own events. More are counted in one.
+const maxApart = 2
+
+// HistoryCursor turns answers about the history into events, and returns none of them twice. The zero value is the start.
+type HistoryCursor struct {
+	// told has the number of starts and ends that each episode of the last answer had.
+	told map[episodeKey]uint32
+}
+
+// episodeKey has more than the number, which a new leader uses again if its episode was not stored.
+type episodeKey struct {
+	number  uint64
+	problem string
+}
+
+// Events returns the starts and ends that the previous answer did not have, oldest first.
+func (c *HistoryCursor) Events(r *adminv1.EpisodesResponse) (out []Event) {
+	told, byProblem := map[episodeKey]uint32{}, map[string][]Episode{}
+	for _, stored := range r.GetEpisodes() {
+		e, key := episodeOf(stored, r), episodeKey{stored.GetNumber(), stored.GetProblem()}
+		steps := 2 * e.Count
+		if e.End == nil {
+			steps--
+		}
+		told[key] = steps
+		switch before := c.told[key]; {
+		case before == steps:
+		case before == steps-1 && e.End != nil:
+			out = append(out, e.endEvent(r.GetSite()))
+		default:
+			byProblem[e.ID] = append(byProblem[e.ID], e)
+		}
+	}
+	c.told = told
+	for _, episodes := range byProblem {
+		if len(episodes) > maxApart {
+			episodes = []Episode{joinEpisodes(episodes)}
+		}
+		for _, e := range episodes {
+			out = append(out, e.startEvent(r.GetSite()))
+			if e.End != nil && e.Count == 1 {
+				out = append(out, e.endEvent(r.GetSite()))
+			}
+		}
+	}
+	slices.SortStableFunc(out, func(a, b Event) int {
+		return cmp.Or(a.Time.Compare(*b.Time), strings.Compare(a.Problem.ID, b.Problem.ID))
+	})
+	return out
+}
+
+// joinEpisodes returns the episodes of one problem as one. They are ordered by their start.
+func joinEpisodes(episodes []Episode) Episode {
+	all := episodes[len(episodes)-1]
+	all.Start, all.Count, all.Seconds, all.Affected = episodes[0].Start, 0, 0, nil
+	for _, e := range episodes {
+		all.Count += e.Count
+		all.Seconds += e.Seconds
+		all.Affected = append(all.Affected, e.Affected...)
+	}
+	slices.Sort(all.Affected)
+	all.Affected = slices.Compact(all.Affected)
+	return all
+}
+
+// reasons returns those of the events for the start and for the end.
+func (e Episode) reasons() (start, end string) {
+	switch {
+	case e.Cause == "site-cloned":
+		return "SiteCloned", "ProblemEnded"
+	case e.groupLost:
+		return "GroupLost", "GroupBack"
+	case states.Site(e.State) == states.Unreachable:
+		return "MemberLost", "MemberBack"
+	}
+	return "ProblemBegan", "ProblemEnded"
+}
+
+// sameEvent is how far apart two groups may date the same event.
+const sameEvent = time.Minute
+
+// Tells reports whether an agent's own event only repeats this history, or what a later answer will add to it. A group
+// that was cut off may have seen outages that the history lacks.
+func (h History) Tells(ev Event) bool {
+	recorded := []string{"GroupLost", "GroupBack", "MemberLost", "MemberBack", "SiteCloned"}
+	if ev.Time == nil || !slices.Contains(recorded, ev.Reason) {
+		return false
+	}
+	return ev.Time.After(h.AsOf) || slices.ContainsFunc(h.Episodes, func(e Episode) bool {
+		start, end := e.reasons()
+		during := e.Start.Sub(*ev.Time) < sameEvent && (e.End == nil || ev.Time.Sub(*e.End) < sameEvent)
+		ownOutage := e.groupLost && e.Subject.Site == ev.Site
+		return during && !ownOutage && (ev.Reason == start || ev.Reason == end)
+	})
+}
+
+func (e Episode) who() string {
+	switch s := e.Subject; {
+	case s.Rollout != "":
+		return "rollout " + s.Rollout
+	case s.Site != "" && !e.groupLost:
+		return s.Site + " of " + s.Group
+	}
+	return e.Subject.Group
+}
+
+// where returns the site of an event. That of an outage is the agent that reports it.
+func (e Episode) where(reporter string) string {
+	if states.Site(e.State) == states.Unreachable {
+		return reporter
+	}
+	return cmp.Or(e.Subject.Site, reporter)
+}
+
+func (e Episode) length() string { return span(time.Duration(e.Seconds * float64(time.Second))) }
+
+// affectedShown is how many affected groups an event names.
+const affectedShown = 3
+
+// startEvent returns the event for the last start. site is the agent that reports it.
+func (e Episode) startEvent(site string) Event {
+	text := nonEmptyJoin(e.who()+": "+e.Cause, ": ", e.Summary)
+	if n := len(e.Affected); n > 0 {
+		text += "; affects " + strings.Join(e.Affected[:min(n, affectedShown)], ", ")
+		if n > affectedShown {
+			text += fmt.Sprintf(" and %d more", n-affectedShown)
+		}
+	}
+	switch {
+	case e.End == nil:
+		text += "; ongoing, " + e.length() + " so far"
+	case e.Count > 1:
+		text += "; " + e.length() + " in total, ended " + stamp(e.End)
+	}
+	reason, _ := e.reasons()
+	return Event{SchemaVersion: SchemaVersion, Time: &e.lastStart, First: &e.Start, Type: "Warning", Reason: reason,
+		Site: e.where(site), Ref: e.Subject.Ref, Message: text, Count: e.Count, Problem: &e}
+}
+
+func (e Episode) endEvent(site string) Event {
+	_, reason := e.reasons()
+	text := e.who() + ": " + e.Cause + " ended after " + span(e.End.Sub(e.lastStart))
+	return Event{SchemaVersion: SchemaVersion, Time: e.End, First: e.End, Type: "Normal", Reason: reason,
+		Site: e.where(site), Ref: e.Subject.Ref, Message: text, Count: 1, Problem: &e}
+}

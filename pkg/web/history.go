@@ -1,0 +1,46 @@
+package web
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// The page gets the episodes of historyShown, and their changes after historyEvery.
+const historyShown, historyEvery = 7 * 24 * time.Hour, 10 * time.Second
+
+// historian is a Fabric that also has the history of problems.
+type historian interface {
+	Episodes(context.Context, *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error)
+}
+
+// historySource has a part for each episode, and one for the rest of the document.
+func historySource(fabric Fabric) source {
+	return func(ctx context.Context, f *feed) error {
+		h, ok := fabric.(historian)
+		if !ok {
+			return status.Error(codes.Unimplemented, "this server has no history")
+		}
+		r, err := h.Episodes(ctx, &adminv1.EpisodesRequest{Last: durationpb.New(historyShown)})
+		if err != nil {
+			return err
+		}
+		doc, p := view.HistoryOf(r), parts{}
+		for _, e := range doc.Episodes {
+			p.put("e/"+e.ID+" "+e.Start.Format(time.RFC3339), e)
+		}
+		doc.Episodes = nil
+		p.put("history", doc)
+		if err := p.into(f); err != nil {
+			return err
+		}
+		return wait.For(ctx, historyEvery)
+	}
+}
