@@ -15,11 +15,10 @@ import (
 // NotRecorded is the cause of an episode in which the recording group itself was down. Nothing is known of that time.
 const NotRecorded = "not-recorded"
 
-// History has the problems of some time.
+// History has the problems of some time. No command prints it: see HistoryCursor.
 type History struct {
-	SchemaVersion int       `json:"schemaVersion"`
-	Since         time.Time `json:"since"`
-	AsOf          time.Time `json:"asOf"`
+	Since time.Time `json:"since"`
+	AsOf  time.Time `json:"asOf"`
 	// RecordedSince is when the group began to record. Nothing is known of the time before.
 	RecordedSince time.Time `json:"recordedSince"`
 	// Volatile means that a restart of the leader would lose the latest episodes.
@@ -51,7 +50,7 @@ type Episode struct {
 
 // HistoryOf converts a response.
 func HistoryOf(r *adminv1.EpisodesResponse) History {
-	h := History{SchemaVersion: SchemaVersion, Since: r.GetSince().AsTime(), AsOf: r.GetAsOf().AsTime(),
+	h := History{Since: r.GetSince().AsTime(), AsOf: r.GetAsOf().AsTime(),
 		RecordedSince: cmp.Or(r.GetRecordedSince(), r.GetAsOf()).AsTime(), Volatile: r.GetVolatile(), Episodes: []Episode{}}
 	for _, e := range r.GetEpisodes() {
 		h.Episodes = append(h.Episodes, episodeOf(e, r))
