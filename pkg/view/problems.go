@@ -30,8 +30,8 @@ type Problem struct {
 	// Since is the start; absent if it is not known.
 	Since   *time.Time `json:"since,omitempty"`
 	Summary string     `json:"summary"`
-	// Mend is the fix in words, and Command the command to run next. Each may be empty.
-	Mend    string `json:"mend,omitempty"`
+	// Fix is the fix in words, and Command the command to run next. Each may be empty.
+	Fix     string `json:"fix,omitempty"`
 	Command string `json:"command,omitempty"`
 	// Affected are the other groups that suffer from the problem. They get no problem of their own for it.
 	Affected []string `json:"affected,omitempty"`
@@ -248,7 +248,7 @@ func (g Group) stateProblem() Problem {
 	switch {
 	case p.Cause == causeUnreachable:
 		p.Since = g.LastContact
-		p.Mend = "start the agents of " + g.Group + ", or fix the network from them to the group above"
+		p.Fix = "start the agents of " + g.Group + ", or fix the network from them to the group above"
 	case g.DetachedSince != nil:
 		p.Cause, p.Since = causeNoParent, g.DetachedSince
 	}

@@ -47,7 +47,7 @@ func (m Member) problems(group string, now *time.Time) (out []Problem) {
 
 func (m Member) stateProblem(group string) Problem {
 	return Problem{Cause: cmp.Or(m.ExactCause, m.Cause, causeOfState(m.State)), Severity: SeverityError,
-		Subject: Subject{Group: group, Site: m.Site}, State: m.State, Since: m.Since, Summary: m.Reason, Mend: m.Mend}
+		Subject: Subject{Group: group, Site: m.Site}, State: m.State, Since: m.Since, Summary: m.Reason, Fix: m.Mend}
 }
 
 // causeOfState returns the cause for a state that was reported without one.
@@ -66,7 +66,7 @@ func (m Member) settingProblems(group string) (out []Problem) {
 	if m.RegistryOpen {
 		out = append(out, Problem{Cause: "registry-open", Severity: SeverityDecision, Since: m.RegistryOpenSince,
 			Summary: "everybody can push to the registry", Command: "fanoutctl tree " + group,
-			Mend: "set registry: {auth: {htpasswd: FILE}} in its configuration, and check it with fanoutctl doctor"})
+			Fix: "set registry: {auth: {htpasswd: FILE}} in its configuration, and check it with fanoutctl doctor"})
 	}
 	if m.ExistingImages > 0 {
 		out = append(out, Problem{Cause: "existing-images", Severity: SeverityDecision, Since: m.ExistingSince,
@@ -85,7 +85,7 @@ func (m Member) diskProblems() (out []Problem) {
 		}
 		if level := notice.ReportedDisk(d.Free, d.Total); level != notice.None {
 			out = append(out, Problem{Cause: cause, Severity: severities[level], Args: map[string]string{"free": Bytes(d.Free)},
-				Summary: what + " has only " + Bytes(d.Free) + " free", Mend: "enlarge the disk, or keep fewer images there"})
+				Summary: what + " has only " + Bytes(d.Free) + " free", Fix: "enlarge the disk, or keep fewer images there"})
 		}
 	}
 	oneDisk := m.Disk != nil && m.RegistryDisk != nil && *m.Disk == *m.RegistryDisk
@@ -129,7 +129,7 @@ func (e Expiry) problems(kind notice.Kind, now *time.Time) []Problem {
 		return nil
 	}
 	p := Problem{Cause: texts.cause, Severity: severities[level], Since: new(e.NotAfter.Add(-kind.Period(lifetime))),
-		Args: map[string]string{"end": e.NotAfter.Format(time.RFC3339)}, Summary: texts.what + " has expired", Mend: texts.fix}
+		Args: map[string]string{"end": e.NotAfter.Format(time.RFC3339)}, Summary: texts.what + " has expired", Fix: texts.fix}
 	if level != notice.Over {
 		p.Summary, p.Command = texts.what+" expires in "+span(left), "fanoutctl doctor"
 	}

@@ -171,7 +171,7 @@ func (d Status) item(alike []Problem) statusItem {
 		item.Summary += "; this also affects " + phrase.List(affected, statusNames)
 	}
 	if first.Args["end"] != "" {
-		item.Summary += "; " + first.Mend
+		item.Summary += "; " + first.Fix
 	}
 	if len(alike) == 1 && d.WholeFabric { // at headquarters, describe needs a role for all groups
 		item.Command = cmp.Or(item.Command, "fanoutctl describe "+first.Subject.name())

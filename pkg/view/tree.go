@@ -38,9 +38,9 @@ func (p Picture) todos() *todos {
 	for _, x := range p.Problems() {
 		switch {
 		case x.State != "":
-			out.add(x.Subject.name(), x.Mend)
-		case x.Subject.Site == "" && x.Mend != "": // no row shows it
-			out.add(x.Subject.name(), x.Summary+"; "+x.Mend)
+			out.add(x.Subject.name(), x.Fix)
+		case x.Subject.Site == "" && x.Fix != "": // no row shows it
+			out.add(x.Subject.name(), x.Summary+"; "+x.Fix)
 		}
 	}
 	for _, g := range p.Groups {

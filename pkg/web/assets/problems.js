@@ -34,11 +34,11 @@ const zh = {
 
 /**
  * problemWords returns the summary and the fix.
- * @param {{cause: string, state?: string, summary: string, mend?: string, args: Record<string, string>}} p
+ * @param {{cause: string, state?: string, summary: string, fix?: string, args: Record<string, string>}} p
  * @param {boolean} several means that they also stand for others with the same cause
  */
 export function problemWords(p, several) {
   const reported = (p.state && p.summary) || !zh[p.cause]; // in the words of a site or a rollout
-  if (reported || language() !== "zh") return (several && causeWords(p)) || [reasonOf(p), fixOf(p)];
+  if (reported || language() !== "zh") return (several && causeWords(p)) || [reasonOf(p), fixOf({ ...p, mend: p.fix })];
   return zh[p.cause].map((text) => text.replace(/\{(\w+)\}/g, (_, name) => (name === "end" ? stamp(p.args.end) : p.args[name])));
 }

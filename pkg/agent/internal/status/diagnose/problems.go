@@ -23,10 +23,10 @@ var probed = []string{
 // the exit code.
 func withProblems(checks []Check, problems []view.Problem) []Check {
 	for _, p := range problems {
-		found := slices.ContainsFunc(checks, func(c Check) bool { return c.State != CheckOK && p.Mend != "" && c.Fix == p.Mend })
+		found := slices.ContainsFunc(checks, func(c Check) bool { return c.State != CheckOK && p.Fix != "" && c.Fix == p.Fix })
 		if !found && !slices.Contains(probed, p.Cause) {
 			checks = append(checks, Warn("problem: "+p.Cause, cmp.Or(p.Summary, p.State),
-				cmp.Or(p.Mend, "run fanoutctl describe "+p.Subject.Site)))
+				cmp.Or(p.Fix, "run fanoutctl describe "+p.Subject.Site)))
 		}
 	}
 	return checks
@@ -39,7 +39,7 @@ var stopsRecords = []string{"disk-full", "disk-error", "raft-log"}
 func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
 	for _, p := range w.Overview.ProblemsAt(h.GetGroup(), h.GetSite(), h.GetRoot()) {
 		if slices.Contains(stopsRecords, p.Cause) {
-			return causes.New(p.Cause, p.Subject.Site+": "+p.Summary, p.Mend)
+			return causes.New(p.Cause, p.Subject.Site+": "+p.Summary, p.Fix)
 		}
 	}
 	return nil
