@@ -199,6 +199,7 @@ rollouts: {checks: ["https://metrics.example"], logins: [{url: "https://metrics.
 			"versions.txt": "fanoutd: test", "config.yaml": "https://chat.example/REDACTED", "checks.json": "quorum",
 			"health.json": "synced", "tree.json": "hq-a", "log.txt": "agent started", "warnings.txt": "it got REDACTED",
 			"metrics.txt": "fanout_", "goroutines.txt": "raft", "heap.pprof": "inuse_space", "contents.txt": "log.txt",
+			"problems.json": "[",
 		} {
 			if !strings.Contains(files[name], want) {
 				t.Errorf("%s lacks %q", name, want)

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"runtime"
 	"slices"
@@ -96,6 +97,7 @@ func (s *BugReportHandlers) reportSources(req *adminv1.BugReportRequest, actor s
 			return &adminv1.DoctorResponse{Checks: s.Sites.examine(ctx, s.Config.Site, actor).GetChecks()}
 		}),
 		bugreport.Message("health.json", func(context.Context) proto.Message { return s.Node.SiteHealth(s.Config.Site) }),
+		bugreport.JSON("problems.json", func(context.Context) ([]byte, error) { return json.Marshal(s.Overview.Problems()) }),
 		s.Log.Warnings(),
 		s.Log.All(),
 		bugreport.Goroutines(),

@@ -29,8 +29,13 @@ func Text(name string, read func() string) Source {
 
 // Message is a file with a message as JSON.
 func Message(name string, read func(context.Context) proto.Message) Source {
+	return JSON(name, func(ctx context.Context) ([]byte, error) { return protojson.Marshal(read(ctx)) })
+}
+
+// JSON is a file with a JSON document.
+func JSON(name string, read func(context.Context) ([]byte, error)) Source {
 	return Source{name, func(ctx context.Context, r *Redactor) ([]byte, error) {
-		data, err := protojson.Marshal(read(ctx))
+		data, err := read(ctx)
 		if err != nil {
 			return nil, err
 		}
