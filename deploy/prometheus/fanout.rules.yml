@@ -58,7 +58,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ or $labels.site $labels.group }} has the problem {{ $labels.cause }}."
-      description: fanoutctl status {{ $labels.group }} shows the reason, the affected groups and what to do.
+      description: fanoutctl status {{ $labels.group }} shows the reason, the affected groups and what to do. See docs/reference/causes.md#{{ $labels.cause }}
       runbook: docs/operations.md#symptoms-and-causes
   - alert: FanoutDeliveriesFail
     expr: max by (instance) (fanout_pending_refs{state="failed"}) > 0

@@ -41,6 +41,7 @@ func TestProblems_OneForEachMachine(t *testing.T) {
 			sites[name].stop()
 			hq.treeSays("sz", "unreachable")
 			hq.hasProblems(fmt.Sprintf(`cause="unreachable",group=%q,severity="error",site=%q`, sites[name].group, name))
+			hq.doctorSays("below: unreachable", "warn", name+": ")
 			sites[name].start()
 			hq.hasProblems()
 		}

@@ -463,6 +463,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 		}
 		t.Groups = append(t.Groups, doc)
 	}
+	t.redirectFixes()
 	return t
 }
 

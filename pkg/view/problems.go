@@ -33,6 +33,8 @@ type Problem struct {
 	// Fix is the fix in words, and Command the command to run next. Each may be empty.
 	Fix     string `json:"fix,omitempty"`
 	Command string `json:"command,omitempty"`
+	// Manual is the place of the cause in the manual.
+	Manual string `json:"manual"`
 	// Affected are the other groups that suffer from the problem. They get no problem of their own for it.
 	Affected []string `json:"affected,omitempty"`
 }
@@ -109,6 +111,7 @@ type problemList struct {
 // add adds a problem unless the list has it, and returns its index.
 func (l *problemList) add(p Problem) int {
 	s := p.Subject
+	p.Manual = "docs/reference/causes.md#" + p.Cause
 	p.ID = nonEmptyJoin(nonEmptyJoin(p.Cause, ":", cmp.Or(s.Group, s.Ref, s.Rollout)), ":", s.Site)
 	if _, listed := l.index[p.ID]; !listed {
 		l.index[p.ID], l.causes[p.Cause] = len(l.all), true
@@ -231,6 +234,28 @@ func (l *problemList) addOutage(t Tree, at placed, outages map[string]int) bool 
 	}
 	outages[g.Group] = l.add(p)
 	return true
+}
+
+// redirectFixes gives the sites behind a group that is down the fix of that group, since their own agents may well run.
+func (t *Tree) redirectFixes() {
+	if !slices.ContainsFunc(t.Groups, Group.isDown) {
+		return
+	}
+	fixes := map[string]string{} // by the affected group
+	for _, p := range t.Problems() {
+		if p.isSilence() {
+			for _, group := range p.Affected {
+				fixes[group] = p.Fix
+			}
+		}
+	}
+	for _, g := range t.Groups {
+		for i, m := range g.Members {
+			if fix := fixes[g.Group]; fix != "" && m.stateProblem(g.Group).isSilence() {
+				g.Members[i].Mend = fix
+			}
+		}
+	}
 }
 
 // isDown reports whether no site of the group answers.

@@ -42,6 +42,7 @@ type statusItem struct {
 	Summary string   `json:"summary"`
 	Command string   `json:"command"`
 
+	manual   string   // empty if the item is no problem
 	subjects []string // if set, the text names these instead of About
 }
 
@@ -148,7 +149,7 @@ func byCause(problems []Problem) (out [][]Problem) {
 func (d Status) item(alike []Problem) statusItem {
 	first := alike[0]
 	label := nonEmptyJoin(first.State, ", wave ", first.Args["wave"])
-	item := statusItem{Summary: first.Summary, Command: first.Command}
+	item := statusItem{Summary: first.Summary, Command: first.Command, manual: first.Manual}
 	if first.State != "" {
 		item.Summary = nonEmptyJoin(label, ": ", first.Summary)
 	}
@@ -217,6 +218,9 @@ func (d Status) Text(s Style) string {
 			}
 			text := nonEmptyJoin(phrase.List(names, statusNames), ": ", item.Summary)
 			fmt.Fprintf(&b, "  %s\n    $ %s\n", Clean(text), s.paint(cyan, Clean(item.Command)))
+			if item.manual != "" {
+				fmt.Fprintf(&b, "    %s\n", s.paint(dim, "see "+Clean(item.manual)))
+			}
 		}
 	}
 	section("Waiting for a person", d.Decisions)

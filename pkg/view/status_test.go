@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 var statusNow = time.Date(2026, 11, 24, 8, 0, 0, 0, time.UTC)
@@ -40,15 +43,19 @@ func TestStatus_LargeTree(t *testing.T) {
 Waiting for a person
   prod/web:live (1.4): awaiting-approval, wave 2/2 cities
     $ fanoutctl rollout approve aaa
+    see docs/reference/causes.md#rollout-approval
   app:1: two pushes to the same tag conflict
     $ fanoutctl conflicts
+    see docs/reference/causes.md#conflict
   hq/p0/c0, hq/p0/c1, hq/p0/c2 and 267 more: the changed subscription waits for
     approval, which apply --allow-removals gives to Group documents
     $ fanoutctl deletions list --group hq/p0/c0
+    see docs/reference/causes.md#subscription-waits
 
 Unhealthy
   p0c9, p1c9, p2c9 and 27 more: unreachable (p0c9: no report for 5m)
     $ fanoutctl tree --unhealthy
+    see docs/reference/causes.md#unreachable
 
 Rollouts
   api:2: running, wave 1/1 all
@@ -127,7 +134,7 @@ func TestStatus_LeftBehind(t *testing.T) {
 	}}}, Conflicts{}, Deletions{})
 	want := []statusItem{{
 		About: []string{"hq/frozen", "hq/taken"}, Summary: "may still serve prod/web:live, which was rolled back",
-		Command: "fanoutctl rollout show aaa",
+		Command: "fanoutctl rollout show aaa", manual: "docs/reference/causes.md#rollback-incomplete",
 	}}
 	if diff := cmp.Diff(want, d.Decisions, cmp.AllowUnexported(statusItem{})); diff != "" {
 		t.Error(diff)
@@ -159,6 +166,7 @@ func TestStatus_ProvinceDown(t *testing.T) {
 Unhealthy
   hq/p0: unreachable: no contact; this also affects hq/p0/c0, hq/p0/c1, hq/p0/c2 and 7 more
     $ fanoutctl describe hq/p0
+    see docs/reference/causes.md#unreachable
 `
 	if diff := cmp.Diff(want, StatusOf(tree, Rollouts{}, Conflicts{}, Deletions{}).Text(Style{})); diff != "" {
 		t.Error(diff)
@@ -191,5 +199,18 @@ Unhealthy
 	hasIDs("signing-key-expires:hq")
 	if d := StatusOf(tree, Rollouts{}, Conflicts{}, Deletions{}); !d.Well() || len(d.Advice) != 1 {
 		t.Errorf("advice counts as a failure:\n%s", d.Text(Style{}))
+	}
+}
+
+func TestTree_CityHasTheFixOfItsProvince(t *testing.T) {
+	var r adminv1.TreeResponse
+	for _, path := range []string{"hq/gd", "hq/gd/sz", "hq/hn"} {
+		m := &adminv1.TreeMember{State: "unreachable", Trouble: &treev1.Trouble{Mend: "start " + path}}
+		r.Groups = append(r.Groups, &adminv1.TreeGroup{Group: path, Parent: parentPath(path), Members: []*adminv1.TreeMember{m}})
+	}
+	for i, want := range []string{"start hq/gd", "start hq/gd", "start hq/hn"} {
+		if g := TreeOf(&r).Groups[i]; g.Members[0].Mend != want {
+			t.Errorf("%s has the fix %q, want %q", g.Group, g.Members[0].Mend, want)
+		}
 	}
 }

@@ -2,7 +2,9 @@ package web_test
 
 import (
 	"encoding/json"
+	"maps"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -39,12 +41,33 @@ func rolloutIn(phase string, g *catalogv1.RolloutGroup) harm {
 	}
 }
 
-// problemCases has each cause that the list itself finds, and samples of those that sites report. inTree is empty for what
-// tree does not show.
-var problemCases = map[string]struct {
+type problemCase struct {
 	english, chinese, inTree string
 	harm                     harm
-}{
+}
+
+// withReportedCauses returns problemCases, and a case for each other cause of the manual, in which a site reports it.
+// A test of fanoutctl makes sure that the manual has all causes.
+func withReportedCauses(manual string) map[string]problemCase {
+	cases, word := maps.Clone(problemCases), regexp.MustCompile("`([a-z]+(?:-[a-z]+)*)`")
+	for line := range strings.Lines(manual) {
+		cells := strings.Split(line, " | ")
+		if len(cells) != 3 {
+			continue
+		}
+		for _, m := range word.FindAllStringSubmatch(cells[1], -1) {
+			if _, has := cases[m[1]]; !has {
+				const reason = "the registry does not answer"
+				cases[m[1]] = problemCase{reason, "镜像仓库", reason, reports("degraded", m[1], reason)}
+			}
+		}
+	}
+	return cases
+}
+
+// problemCases has each cause that the list itself finds, and samples of those that sites report. inTree is empty for what
+// tree does not show.
+var problemCases = map[string]problemCase{
 	"certificate-expires":          {"its certificate expires", "站点证书", "its certificate expires", expires("fabric")},
 	"http-certificate-expires":     {"web page expires", "网页证书", "web page expires", expires("http")},
 	"registry-certificate-expires": {"registry expires", "镜像仓库证书", "registry expires", expires("registry")},
@@ -106,7 +129,7 @@ func TestProblems_EachView(t *testing.T) {
 	if shown := rows(map[string]json.RawMessage{}, "en"); shown != "" {
 		t.Errorf("without problems, the page shows %q", shown)
 	}
-	for cause, c := range problemCases {
+	for cause, c := range withReportedCauses(string(manual)) {
 		f, site := newFabric(), member("hq-a", "synced")
 		f.tree = &adminv1.TreeResponse{AsOf: timestamppb.Now(), Groups: []*adminv1.TreeGroup{group("hq", site)}}
 		c.harm(f, site)
@@ -131,7 +154,14 @@ func TestProblems_EachView(t *testing.T) {
 		names("tree", view.Picture{Tree: tree, Unhealthy: true}.Text(view.Style{}), c.inTree)
 		names("the English page", rows(parts, "en"), c.english)
 		names("the Chinese page", rows(parts, "zh"), c.chinese)
-		names("the manual", string(manual), "`"+cause+"`")
+		names("the manual", string(manual), `<a id="`+cause+`">`)
+		link := "docs/reference/causes.md#" + cause
+		names("status", status.Text(view.Style{}), link)
+		names("the English page", rows(parts, "en"), link)
+		names("the Chinese page", rows(parts, "zh"), link)
+		if status.Problems[0].Fix != "" {
+			names("the English page", rows(parts, "en"), status.Problems[0].Fix)
+		}
 		if status.Problems[0].Since != nil {
 			names("the Chinese page", rows(parts, "zh"), "自 ")
 		}

@@ -177,7 +177,8 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	}
 	checks = append(checks, d.checkPullsBelow()...)
 	checks = d.withFaults(append(checks, d.CheckWebhooksBelow()...))
-	return withProblems(checks, d.Overview.ProblemsAt(d.Config.Group, d.Config.Site))
+	checks = withProblems(checks, d.Overview.ProblemsAt(d.Config.Group, d.Config.Site))
+	return append(checks, checksBelow(d.Overview.ProblemsBelow(d.Config.Group, d.Config.Site))...)
 }
 
 // inexact lists causes of which a check knows more than the general explanation: what it tried, and the right for it.

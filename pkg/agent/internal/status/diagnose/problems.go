@@ -2,6 +2,7 @@ package diagnose
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -25,11 +26,36 @@ func withProblems(checks []Check, problems []view.Problem) []Check {
 	for _, p := range problems {
 		found := slices.ContainsFunc(checks, func(c Check) bool { return c.State != CheckOK && p.Fix != "" && c.Fix == p.Fix })
 		if !found && !slices.Contains(probed, p.Cause) {
-			checks = append(checks, Warn("problem: "+p.Cause, cmp.Or(p.Summary, p.State),
-				cmp.Or(p.Fix, "run fanoutctl describe "+p.Subject.Site)))
+			checks = append(checks, Warn("problem: "+p.Cause, cmp.Or(p.Summary, p.State), problemFix(p)))
 		}
 	}
 	return checks
+}
+
+// checksBelow returns one warning for each cause among the problems of the groups below. It describes the first of them.
+func checksBelow(problems []view.Problem) (checks []Check) {
+	count := map[string]int{}
+	var firsts []view.Problem
+	for _, p := range problems {
+		if count[p.Cause] == 0 {
+			firsts = append(firsts, p)
+		}
+		count[p.Cause]++
+	}
+	for _, p := range firsts {
+		detail := cmp.Or(p.Subject.Site, p.Subject.Group) + ": " + cmp.Or(p.Summary, p.State)
+		if others := count[p.Cause] - 1; others > 0 {
+			detail += fmt.Sprintf("; fanoutctl status lists %d more", others)
+		}
+		checks = append(checks, Warn("below: "+p.Cause, detail, problemFix(p)))
+	}
+	return checks
+}
+
+// problemFix returns what to do about a problem of a site or a group, and where to read more.
+func problemFix(p view.Problem) string {
+	command := cmp.Or(p.Command, "fanoutctl describe "+cmp.Or(p.Subject.Site, p.Subject.Group))
+	return cmp.Or(p.Fix, "run "+command) + "; see " + p.Manual
 }
 
 // stopsRecords are the causes with which a site can't store new records.

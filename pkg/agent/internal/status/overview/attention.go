@@ -39,3 +39,15 @@ func (o *Overview) ProblemsAt(group string, sites ...string) []view.Problem {
 		return p.Subject.Site == "" || !slices.Contains(sites, p.Subject.Site)
 	})
 }
+
+// ProblemsBelow returns the problems of the groups below a group, if the site leads it. Only the leader gets their reports.
+func (o *Overview) ProblemsBelow(group, site string) []view.Problem {
+	tree := view.TreeOf(o.Tree(group))
+	leads := slices.ContainsFunc(tree.Groups, func(g view.Group) bool { return g.Group == group && g.Root == site })
+	if !leads {
+		return nil
+	}
+	return slices.DeleteFunc(tree.Problems(), func(p view.Problem) bool {
+		return p.Subject.Group == "" || p.Subject.Group == group
+	})
+}
