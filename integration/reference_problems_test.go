@@ -1,0 +1,110 @@
+package integration
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// TestReferenceProblems_Long: the tree that the manual builds has no problem, and then one for each machine that is off.
+func TestReferenceProblems_Long(t *testing.T) {
+	if testing.Short() {
+		t.Skip("long: make test-long runs it")
+	}
+	t.Parallel()
+	r := newReferenceTree(t)
+	r.finishManual()
+	sites := slices.Sorted(maps.Keys(r.machines))
+	for _, site := range sites {
+		r.machines[site].hasProblems()
+		r.machines[site].hasNoWarnings()
+	}
+	for _, site := range sites {
+		t.Logf("powering off %s", site)
+		r.machines[site].powerOff()
+		r.carol.hasProblems(site)
+		r.machines[site].powerOn()
+		r.carol.hasProblems()
+	}
+}
+
+// finishManual does what docs/install.md leaves to the end, and adapts the example's budget to this tree.
+func (r *referenceTree) finishManual() {
+	first := r.machines["hq-a"]
+	r.carol.add("root/root.key", first.run("cat /etc/fanout/trust/root.key"))
+	first.run("rm /etc/fanout/trust/root.key")
+	first.run("sed -i s,hq/hainan/sansha,hq/guangdong/zhuhai, fabric/budgets.yaml")
+	first.run("fanoutctl apply -f fabric --yes")
+	first.listMembers()
+	r.machines["gd-a"].listMembers()
+}
+
+// listMembers sets raft.members to the value that doctor prints, and restarts the agent.
+func (m *siteHost) listMembers() {
+	out, err := m.try("fanoutctl doctor --here -o json")
+	fix := regexp.MustCompile(`set raft.members to (.*), and restart`).FindStringSubmatch(strings.ReplaceAll(out, `\"`, `"`))
+	if fix == nil {
+		m.t.Fatalf("doctor at %s does not ask for raft.members: %v\n%s", m.name, err, out)
+	}
+	var config, members map[string]any
+	file := m.run("cat /etc/fanout/fanoutd.yaml")
+	if err := errors.Join(yaml.Unmarshal([]byte(file), &config), yaml.Unmarshal([]byte(fix[1]), &members)); err != nil {
+		m.t.Fatal(err)
+	}
+	raft := map[string]any{}
+	if old, ok := config["raft"].(map[string]any); ok {
+		raft = old
+	}
+	raft["members"], config["raft"] = members, raft
+	edited, err := yaml.Marshal(config)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	m.add("root/edited.yaml", string(edited))
+	m.run("cp edited.yaml /etc/fanout/fanoutd.yaml")
+	m.end("TERM")
+	m.start(startAgent)
+	m.prints(startAgent+" --ready", "")
+}
+
+// hasNoWarnings waits until no check of doctor warns or fails.
+func (h *host) hasNoWarnings() {
+	h.t.Helper()
+	eventually(h.t, "doctor at "+h.name+" has no warnings", func() error {
+		out, err := h.try("fanoutctl doctor")
+		if warnings := regexp.MustCompile(`.*  warn  .*`).FindAllString(out, -1); warnings != nil {
+			return fmt.Errorf("it has %q", warnings)
+		}
+		return err
+	})
+}
+
+// hasProblems waits until status lists one problem for each of the sorted sites, and no other.
+func (h *host) hasProblems(sites ...string) {
+	h.t.Helper()
+	within(h.t, 2*waitLimit, fmt.Sprint("status at ", h.name, " has problems of ", sites), func() error {
+		out, exit := h.try("fanoutctl status -o json") // it exits with 3 if there are problems
+		var status view.Status
+		if err := json.Unmarshal([]byte(out), &status); err != nil {
+			return fmt.Errorf("%w: %w", err, exit)
+		}
+		var got []string
+		for _, p := range status.Problems {
+			got = append(got, p.Subject.Site)
+		}
+		slices.Sort(got)
+		if !slices.Equal(got, sites) {
+			return fmt.Errorf("the problems are %+v", status.Problems)
+		}
+		return nil
+	})
+}
