@@ -31,6 +31,7 @@ var spoken = []string{
 	"agent/internal/status/overview/problems.go", "view/unread.go",
 	"agent/internal/rollout/again.go", "agent/internal/rollout/freeze.go", "agent/internal/rollout/frozen.go", "agent/internal/rollout/missed.go",
 	"agent/internal/rollout/observe.go", "agent/internal/rollout/shadow.go",
+	"agent/internal/replicate/deliver/admission.go", "agent/internal/site/refs/order.go", "agent/internal/site/refs/content.go",
 	"agent/internal/status/causes/causes.go", "agent/internal/status/causes/explainer.go",
 }
 
