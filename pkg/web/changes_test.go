@@ -184,6 +184,9 @@ func acting(t *testing.T, b *browser.Browser) {
 	site := f.where["shop/web:2.4.1"].Sites[0]
 	site.State, site.Trouble = "held", &treev1.Trouble{Cause: "held-by-wave", Summary: "it waits for a wave of rollout waits; its content is there", Mend: "run fanoutctl rollout show waits"}
 	f.rollouts[1].Items[0].Tag, f.rollouts[1].Items[0].SourceTag = "2.4.1", "rc7"
+	for _, g := range f.tree.Groups[100:120] { // the last wave is too large to name its groups
+		f.rollouts[0].Groups = append(f.rollouts[0].Groups, &catalogv1.RolloutGroup{Group: g.GetGroup(), Wave: 2, Phase: "pending"})
+	}
 	who := &admin{fabric: f}
 	srv := serve(t, web.Config{Fabric: f, Readers: who})
 	for _, v := range []browser.View{{Width: 1280, Height: 900, Language: "zh-CN"}, {Width: 390, Height: 844, Language: "en-US"}} {
@@ -230,6 +233,11 @@ func acting(t *testing.T, b *browser.Browser) {
 		sure(city)
 		open("skip")
 		sure(`"skip"`)
+		p.Eval(t, `document.querySelector('.wave summary').click()`)
+		p.Eval(t, `window.drawn = document.querySelector('.wave details'); true`)
+		at("large-wave", "/rollout/k3x9q2mzpa", `!window.drawn.isConnected && document.querySelector('.wave details')?.open`)
+		p.Eval(t, `document.querySelector('.wave details [data-verb=skip]').click()`)
+		sure("hq/guangdong/foshan")
 		open("abort")
 		sure(`"abort"`)
 		at("conflicts", "/conflicts", `document.querySelectorAll('[data-verb]').length === 4`)

@@ -88,7 +88,7 @@ function wave(r, w, number, start, end, live) {
   const [done, back] = ["succeeded", "rolled-back"].map((phase) => w.groups.filter((g) => g.phase === phase).length);
   return h("li", { class: "wave " + kindOf(w.phase) + (current ? " current" : "") },
     h("div", { class: "wave-head" }, glyph(w.phase, 20), h("h3", {}, w.name), h("span", { class: "state " + kindOf(w.phase) }, stateName(w.phase)), h("span", { class: "quiet" }, back > 0 ? t("rollout.groups.back", back, w.groups.length) : t("rollout.groups", done, w.groups.length)), soak(r, w, live)),
-    bar(w, start, end, live), w.reason ? h("p", { class: "reason" }, said(w.reason)) : null, groups(w, (g) => [retry(r, number, g), skip(r, number, g)]),
+    bar(w, start, end, live), w.reason ? h("p", { class: "reason" }, said(w.reason)) : null, groups(w, r.id + " " + number, (g) => [retry(r, number, g), skip(r, number, g)]),
     h("ul", { class: "notes" }, w.gates.map((g) => h("li", {}, stateWord(g.result, t("rollout.gate", t("rollout.gate." + g.kind), t("rollout.gate." + g.when), stateName(g.result))), g.url ? [" ", h("code", {}, g.url)] : null, metric(g.metric, g.detail), g.by ? " · " + t("rollouts.by", g.by) : null, g.skipped ? " · " + t("rollout.skipped", said(g.skipped)) : null, g.detail ? h("span", { class: "quiet" }, " ", said(g.detail)) : null)),
       w.window ? h("li", {}, h("code", {}, w.window.join(", ")), ` (${w.windowZone}) `, w.windowNext ? (moment(w.windowNext).getTime() <= live.now() ? t("rollout.window.open") : t("rollout.window.next", stamp(w.windowNext))) : t("rollout.window.never")) : null,
       h("li", { class: "quiet" }, t("rollout.limits", w.maxConcurrent, w.maxFailures, t("then." + w.onFailure), t(w.needsCanary ? "offline.canary" : "offline." + w.onOffline)), w.deadlineSeconds > 0 ? " · " + t("rollout.deadline", span(w.deadlineSeconds)) : null)));
@@ -124,13 +124,25 @@ function soak(r, w, live) {
   h("span", {}, h("b", { class: "clock" }, clock(left)), " ", h("span", { class: "quiet" }, t("rollout.soak.left", "", span(w.soakSeconds)).trim())));
 }
 
-function groups(w, button) {
+const unfolded = new Set(); // the keys of the lists that the reader has opened
+
+// folded returns a closed list of groups. Once the reader has opened it, it stays open when the page is drawn again.
+function folded(key, chips) {
+  const el = h("details", { open: unfolded.has(key) }, h("summary", { "data-key": "more " + key }, t("rollout.groups.more", chips.length)),
+    h("ul", { class: "groupchips" }, chips));
+  el.addEventListener("toggle", () => (el.hasAttribute("open") ? unfolded.add(key) : unfolded.delete(key)));
+  return el;
+}
+
+function groups(w, key, button) {
   const chip = (g) => h("li", { class: "groupchip " + kindOf(g.phase) }, glyph(g.phase), groupLink(g.group), h("span", { class: "quiet" }, stateName(g.phase)), g.reason ? h("span", { class: "why" }, said(g.reason)) : null, button(g));
   const sorted = [...w.groups].sort((a, b) => (severity[b.phase] ?? 5) - (severity[a.phase] ?? 5) || (a.group < b.group ? -1 : 1));
   if (sorted.length <= manyGroups) return h("ul", { class: "groupchips" }, sorted.map(chip));
   const inPhase = (...phases) => sorted.filter((g) => phases.includes(g.phase));
+  const named = [...inPhase("failed", "offline", "skipped"), ...inPhase("running", "staging", "rolling-back")].slice(0, manyGroups);
+  const steerable = sorted.filter((g) => !named.includes(g) && button(g).some(Boolean));
   return [h("div", { class: "cells" }, sorted.map((g) => h("a", { class: "cell", href: "#/group/" + encodeURI(g.group), "aria-label": t("ref.cell", fullName(g.group), stateName(g.phase)), title: nameOf(g.group) + " · " + stateName(g.phase), "data-key": "g " + g.group }, glyph(g.phase, 18)))),
-    h("ul", { class: "groupchips" }, [...inPhase("failed", "offline", "skipped"), ...inPhase("running", "staging", "rolling-back")].slice(0, manyGroups).map(chip))];
+    h("ul", { class: "groupchips" }, named.map(chip)), steerable.length > 0 ? folded(key, steerable.map(chip)) : null];
 }
 
 function receipt(r, sites) {
