@@ -94,5 +94,5 @@ func testRegionLastSeen(t *testing.T) {
 
 	hq.stop()
 	hq.start()
-	hq.where("app/web:live", "sz-a", line("? → "))
+	hq.where("app/web:live", "sz-a", line("unknown → "))
 }

@@ -151,7 +151,10 @@ func (x Site) digestText() string {
 		return digests.Short(has)
 	}
 	none := "none"
-	if x.LastUnknown || states.Ref(x.State) == states.Unknown {
+	switch {
+	case x.LastUnknown:
+		none = "unknown"
+	case states.Ref(x.State) == states.Unknown:
 		none = "?"
 	}
 	return cmp.Or(digests.Short(has), none) + " → " + digests.Short(next)
