@@ -70,8 +70,8 @@ func (s *site) ui(flags []string) string {
 	return strings.TrimSpace(address)
 }
 
-// TestUI_Long: a person approves and rolls back through "fanoutctl ui", in their own name. A viewer can't, and neither can
-// a page from another origin. A regional operator gets their region.
+// TestUI_Long: a person approves, rolls back, skips and aborts through "fanoutctl ui", in their own name. A viewer
+// can't, and neither can a page from another origin. A regional operator gets their region.
 func TestUI_Long(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long: make test-long runs it")
@@ -156,6 +156,17 @@ func TestUI_Long(t *testing.T) {
 	carol.page.Wait(t, waitLimit, "the rollout succeeds", `document.querySelector('.headline .state').innerText === 'succeeded'`)
 	act(carol, "rollback", "Roll back: done.")
 	carol.page.Wait(t, waitLimit, "it is rolled back", `document.querySelector('.headline .state').innerText === 'rolled back'`)
+
+	shows(t, sites["gd-a"], "app/web:2", push(t, hq, "app/web:2", image(t, 1<<10, 2)))
+	if err := ctl(&rollout, "promote", "app/web:2", "--as", "next", "--plan", "gated", "--yes"); err != nil {
+		t.Fatal(err)
+	}
+	carol.at("/rollout/"+rollout.ID, "the second rollout waits", reads(rollout.ID, "Waiting for an approver"))
+	act(carol, "skip", "Skip: done.")
+	carol.page.Wait(t, waitLimit, "the group is skipped", `document.querySelector('.groupchips').innerText.includes('skipped')`)
+	act(carol, "abort", "Abort: done.")
+	carol.page.Wait(t, waitLimit, "it is aborted", `document.querySelector('.headline .state').innerText === 'aborted'`)
+
 	carol.page.Eval(t, fmt.Sprintf(`void (localStorage.clear(), setTimeout(() => { location.href = %q; }))`, address)) // like another browser
 	carol.page.Wait(t, waitLimit, "the address works only once", `document.querySelector('main')?.innerText.includes('This browser is not admitted')`)
 	carol.page.Close()
@@ -178,7 +189,9 @@ func TestUI_Long(t *testing.T) {
 		}
 	}
 	slices.Sort(got)
-	if want := []string{"bob OverrideRate done", "carol SteerRollout approve done", "carol SteerRollout rollback done", "eve SteerRollout approve denied"}; !slices.Equal(got, want) {
+	want := []string{"bob OverrideRate done", "carol SteerRollout abort done", "carol SteerRollout approve done",
+		"carol SteerRollout rollback done", "carol SteerRollout skip done", "eve SteerRollout approve denied"}
+	if !slices.Equal(got, want) {
 		t.Errorf("the audit log has %q, want %q", got, want)
 	}
 
