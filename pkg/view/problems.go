@@ -11,8 +11,8 @@ import (
 )
 
 // This file and problems_site.go decide what needs attention. Sites report facts, and ProblemsOf turns them into a list.
-// Commands, the web page and the metrics only present that list. Nothing of it is stored or sent between agents: whoever
-// presents it computes it, so it is also right for agents of older versions.
+// Commands, the web page and the metrics only present that list, and leaders store its history. The program that
+// presents the list computes it, so it is also right for agents of older versions.
 
 // Problem is something that needs attention.
 type Problem struct {
