@@ -1521,9 +1521,11 @@ type TreeMember struct {
 	// shares_registry_with are the other members of the group that use the same registry, or the same storage.
 	SharesRegistryWith []string `protobuf:"bytes,150,rep,name=shares_registry_with,json=sharesRegistryWith,proto3" json:"shares_registry_with,omitempty"`
 	// expiries are the certificates, keys and accounts that the site depends on, and that end.
-	Expiries      []*v1.Expiry `protobuf:"bytes,160,rep,name=expiries,proto3" json:"expiries,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Expiries []*v1.Expiry `protobuf:"bytes,160,rep,name=expiries,proto3" json:"expiries,omitempty"`
+	// reason_sentence is reason for translations.
+	ReasonSentence *v1.Sentence `protobuf:"bytes,161,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TreeMember) Reset() {
@@ -1783,6 +1785,13 @@ func (x *TreeMember) GetSharesRegistryWith() []string {
 func (x *TreeMember) GetExpiries() []*v1.Expiry {
 	if x != nil {
 		return x.Expiries
+	}
+	return nil
+}
+
+func (x *TreeMember) GetReasonSentence() *v1.Sentence {
+	if x != nil {
+		return x.ReasonSentence
 	}
 	return nil
 }
@@ -2089,9 +2098,11 @@ type SiteRef struct {
 	// last_digest is what the tag showed there at last_seen. Empty: the site did not have the tag, unless last_unknown is set.
 	LastDigest string `protobuf:"bytes,52,opt,name=last_digest,json=lastDigest,proto3" json:"last_digest,omitempty"`
 	// last_unknown means that it is not known what the tag showed at last_seen.
-	LastUnknown   bool `protobuf:"varint,53,opt,name=last_unknown,json=lastUnknown,proto3" json:"last_unknown,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	LastUnknown bool `protobuf:"varint,53,opt,name=last_unknown,json=lastUnknown,proto3" json:"last_unknown,omitempty"`
+	// reason_sentence is reason for translations.
+	ReasonSentence *v1.Sentence `protobuf:"bytes,60,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SiteRef) Reset() {
@@ -2276,6 +2287,13 @@ func (x *SiteRef) GetLastUnknown() bool {
 		return x.LastUnknown
 	}
 	return false
+}
+
+func (x *SiteRef) GetReasonSentence() *v1.Sentence {
+	if x != nil {
+		return x.ReasonSentence
+	}
+	return nil
 }
 
 // PendingRequest names one site.
@@ -2583,7 +2601,11 @@ type WhyResponse struct {
 	// exact_cause has the same meaning as in Trouble.
 	ExactCause string `protobuf:"bytes,21,opt,name=exact_cause,json=exactCause,proto3" json:"exact_cause,omitempty"`
 	// version has the same meaning as in WhereResponse.
-	Version       string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
+	Version string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
+	// answer_sentence is answer for translations.
+	AnswerSentence *v1.Sentence `protobuf:"bytes,60,opt,name=answer_sentence,json=answerSentence,proto3" json:"answer_sentence,omitempty"`
+	// mend_sentence is mend for translations.
+	MendSentence  *v1.Sentence `protobuf:"bytes,61,opt,name=mend_sentence,json=mendSentence,proto3" json:"mend_sentence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2716,6 +2738,20 @@ func (x *WhyResponse) GetVersion() string {
 	return ""
 }
 
+func (x *WhyResponse) GetAnswerSentence() *v1.Sentence {
+	if x != nil {
+		return x.AnswerSentence
+	}
+	return nil
+}
+
+func (x *WhyResponse) GetMendSentence() *v1.Sentence {
+	if x != nil {
+		return x.MendSentence
+	}
+	return nil
+}
+
 // WhyHop is one group on the route. The last hop is the site itself.
 type WhyHop struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2776,6 +2812,8 @@ type WhyHop struct {
 	// report_expected means that the group or site has not reported yet to a leader that was just elected, and
 	// should do so within seconds. Until then it is not known whether it works.
 	ReportExpected bool `protobuf:"varint,27,opt,name=report_expected,json=reportExpected,proto3" json:"report_expected,omitempty"`
+	// reason_sentence is reason for translations.
+	ReasonSentence *v1.Sentence `protobuf:"bytes,40,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2997,6 +3035,13 @@ func (x *WhyHop) GetReportExpected() bool {
 		return x.ReportExpected
 	}
 	return false
+}
+
+func (x *WhyHop) GetReasonSentence() *v1.Sentence {
+	if x != nil {
+		return x.ReasonSentence
+	}
+	return nil
 }
 
 // Receipt describes how a ref was delivered to a site.
@@ -5507,7 +5552,9 @@ type ConflictSide struct {
 	// one.
 	PushedBy string `protobuf:"bytes,5,opt,name=pushed_by,json=pushedBy,proto3" json:"pushed_by,omitempty"`
 	// revision of the record. 0 for the loser.
-	Revision      uint64 `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision uint64 `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
+	// version names digest, as in WhereResponse.
+	Version       string `protobuf:"bytes,7,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5582,6 +5629,13 @@ func (x *ConflictSide) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *ConflictSide) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
 }
 
 // SettleConflictRequest names a ref and the digest to keep.
@@ -13509,8 +13563,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\fdisplay_name\x18\x1e \x01(\tR\vdisplayName\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd7\n" +
-	"\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9b\v\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -13549,7 +13602,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x10accepted_changed\x18o \x01(\x04R\x0facceptedChanged\x12$\n" +
 	"\rregistry_urls\x18\x82\x01 \x03(\tR\fregistryUrls\x121\n" +
 	"\x14shares_registry_with\x18\x96\x01 \x03(\tR\x12sharesRegistryWith\x123\n" +
-	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\"h\n" +
+	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\x12B\n" +
+	"\x0freason_sentence\x18\xa1\x01 \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\"h\n" +
 	"\fWhereRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
@@ -13570,7 +13624,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04size\x18\x17 \x01(\x03R\x04size\x12\x16\n" +
 	"\x06purged\x18\x1e \x03(\tR\x06purged\x12\x18\n" +
 	"\aversion\x182 \x01(\tR\aversion\x12!\n" +
-	"\fheld_version\x183 \x01(\tR\vheldVersion\"\xd0\x05\n" +
+	"\fheld_version\x183 \x01(\tR\vheldVersion\"\x93\x06\n" +
 	"\aSiteRef\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x14\n" +
@@ -13597,7 +13651,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\tlast_seen\x183 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\x12\x1f\n" +
 	"\vlast_digest\x184 \x01(\tR\n" +
 	"lastDigest\x12!\n" +
-	"\flast_unknown\x185 \x01(\bR\vlastUnknown\"L\n" +
+	"\flast_unknown\x185 \x01(\bR\vlastUnknown\x12A\n" +
+	"\x0freason_sentence\x18< \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\"L\n" +
 	"\x0ePendingRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x10\n" +
@@ -13617,7 +13672,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"WhyRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x12\n" +
-	"\x04here\x18\x03 \x01(\bR\x04here\"\xac\x03\n" +
+	"\x04here\x18\x03 \x01(\bR\x04here\"\xae\x04\n" +
 	"\vWhyResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x16\n" +
@@ -13634,7 +13689,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vunpublished\x18\x14 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\vunpublished\x12\x1f\n" +
 	"\vexact_cause\x18\x15 \x01(\tR\n" +
 	"exactCause\x12\x18\n" +
-	"\aversion\x182 \x01(\tR\aversion\"\xff\x06\n" +
+	"\aversion\x182 \x01(\tR\aversion\x12A\n" +
+	"\x0fanswer_sentence\x18< \x01(\v2\x18.fanout.tree.v1.SentenceR\x0eanswerSentence\x12=\n" +
+	"\rmend_sentence\x18= \x01(\v2\x18.fanout.tree.v1.SentenceR\fmendSentence\"\xc2\a\n" +
 	"\x06WhyHop\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04root\x18\x02 \x01(\tR\x04root\x12\x16\n" +
@@ -13664,7 +13721,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05epoch\x18\x18 \x01(\tR\x05epoch\x12\x1b\n" +
 	"\tsite_away\x18\x19 \x01(\bR\bsiteAway\x12\x14\n" +
 	"\x05ahead\x18\x1a \x01(\bR\x05ahead\x12'\n" +
-	"\x0freport_expected\x18\x1b \x01(\bR\x0ereportExpected\"\x86\x01\n" +
+	"\x0freport_expected\x18\x1b \x01(\bR\x0ereportExpected\x12A\n" +
+	"\x0freason_sentence\x18( \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\"\x86\x01\n" +
 	"\aReceipt\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x18\n" +
@@ -13868,14 +13926,15 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06winner\x18\x03 \x01(\v2\x1d.fanout.admin.v1.ConflictSideR\x06winner\x125\n" +
 	"\bnoted_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\anotedAt\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12/\n" +
-	"\x03now\x18\x06 \x01(\v2\x1d.fanout.admin.v1.ConflictSideR\x03now\"\xcf\x01\n" +
+	"\x03now\x18\x06 \x01(\v2\x1d.fanout.admin.v1.ConflictSideR\x03now\"\xe9\x01\n" +
 	"\fConflictSide\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x127\n" +
 	"\tpushed_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\bpushedAt\x12!\n" +
 	"\fpublished_by\x18\x04 \x01(\tR\vpublishedBy\x12\x1b\n" +
 	"\tpushed_by\x18\x05 \x01(\tR\bpushedBy\x12\x1a\n" +
-	"\brevision\x18\x06 \x01(\x04R\brevision\"=\n" +
+	"\brevision\x18\x06 \x01(\x04R\brevision\x12\x18\n" +
+	"\aversion\x18\a \x01(\tR\aversion\"=\n" +
 	"\x15SettleConflictRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x12\n" +
 	"\x04keep\x18\x02 \x01(\tR\x04keep\"\x90\x01\n" +
@@ -14693,25 +14752,26 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*v1.Shadow)(nil),                 // 179: fanout.tree.v1.Shadow
 	(*v1.RegistryName)(nil),           // 180: fanout.tree.v1.RegistryName
 	(*v1.Expiry)(nil),                 // 181: fanout.tree.v1.Expiry
-	(*v1.BlobProgress)(nil),           // 182: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 183: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 184: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 185: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 186: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 187: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 188: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),               // 189: fanout.catalog.v1.Episode
-	(*v11.Partial)(nil),               // 190: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 191: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 192: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 193: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 194: fanout.catalog.v1.FreezeException
-	(*v11.JoinToken)(nil),             // 195: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 196: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),           // 197: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),          // 198: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 199: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 200: fanout.transfer.v1.Priority
+	(*v1.Sentence)(nil),               // 182: fanout.tree.v1.Sentence
+	(*v1.BlobProgress)(nil),           // 183: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 184: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 185: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 186: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 187: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 188: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 189: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),               // 190: fanout.catalog.v1.Episode
+	(*v11.Partial)(nil),               // 191: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 192: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 193: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 194: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 195: fanout.catalog.v1.FreezeException
+	(*v11.JoinToken)(nil),             // 196: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 197: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),           // 198: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),          // 199: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 200: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 201: fanout.transfer.v1.Priority
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
@@ -14746,297 +14806,302 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	180, // 29: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
 	173, // 30: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
 	181, // 31: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	173, // 32: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
-	17,  // 33: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	174, // 34: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	175, // 35: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	176, // 36: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	173, // 37: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	173, // 38: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	170, // 39: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	173, // 40: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	173, // 41: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
-	20,  // 42: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
-	17,  // 43: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	170, // 44: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	173, // 45: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
-	23,  // 46: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	175, // 47: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	173, // 48: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	173, // 49: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	170, // 50: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	182, // 51: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	173, // 52: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	173, // 53: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
-	24,  // 54: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	173, // 55: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	173, // 56: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
-	27,  // 57: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	28,  // 58: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	173, // 59: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	173, // 60: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 61: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	183, // 62: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 63: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
-	19,  // 64: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	184, // 65: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
-	17,  // 66: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	52,  // 67: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	185, // 68: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	186, // 69: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
-	34,  // 70: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
-	39,  // 71: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
-	27,  // 72: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	184, // 73: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	187, // 74: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	188, // 75: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	152, // 76: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	173, // 77: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	173, // 78: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	173, // 79: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	173, // 80: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	173, // 81: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	171, // 82: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	189, // 83: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	173, // 84: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	173, // 85: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	173, // 86: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	39,  // 87: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	173, // 88: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	173, // 89: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	173, // 90: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	173, // 91: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	173, // 92: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	45,  // 93: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	99,  // 94: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	52,  // 95: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	53,  // 96: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	53,  // 97: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	173, // 98: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	53,  // 99: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	173, // 100: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	59,  // 101: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	58,  // 102: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	173, // 103: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	39,  // 104: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	39,  // 105: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	187, // 106: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	183, // 107: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	183, // 108: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	190, // 109: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	183, // 110: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	82,  // 111: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	83,  // 112: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	84,  // 113: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	85,  // 114: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	93,  // 115: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	164, // 116: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	92,  // 117: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	87,  // 118: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	191, // 119: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	185, // 120: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	100, // 121: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	98,  // 122: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	99,  // 123: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	96,  // 124: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	173, // 125: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	97,  // 126: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	165, // 127: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	173, // 128: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	93,  // 129: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	104, // 130: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	93,  // 131: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	185, // 132: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	173, // 133: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	109, // 134: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	166, // 135: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	108, // 136: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	167, // 137: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	168, // 138: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
-	17,  // 139: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	185, // 140: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	186, // 141: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	186, // 142: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	186, // 143: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	192, // 144: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	192, // 145: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	193, // 146: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	193, // 147: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	193, // 148: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	173, // 149: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	173, // 150: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	173, // 151: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	194, // 152: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	177, // 153: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	169, // 154: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	177, // 155: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	171, // 156: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	171, // 157: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	195, // 158: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	195, // 159: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	196, // 160: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	196, // 161: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	186, // 162: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	142, // 163: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	197, // 164: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	193, // 165: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	144, // 166: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	147, // 167: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	153, // 168: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	114, // 169: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	118, // 170: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	123, // 171: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	150, // 172: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	147, // 173: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	198, // 174: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	198, // 175: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	196, // 176: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	196, // 177: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	199, // 178: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	199, // 179: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	173, // 180: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	159, // 181: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	28,  // 182: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	160, // 183: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	160, // 184: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	161, // 185: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	162, // 186: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	173, // 187: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	199, // 188: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	200, // 189: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	173, // 190: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	173, // 191: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	97,  // 192: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	173, // 193: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	8,   // 194: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 195: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	15,  // 196: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	18,  // 197: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	21,  // 198: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	25,  // 199: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	157, // 200: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	139, // 201: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	148, // 202: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	150, // 203: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	141, // 204: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	145, // 205: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	153, // 206: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	155, // 207: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	29,  // 208: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	31,  // 209: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	33,  // 210: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	35,  // 211: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	37,  // 212: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	40,  // 213: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	44,  // 214: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	46,  // 215: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	48,  // 216: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	50,  // 217: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	54,  // 218: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	56,  // 219: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	60,  // 220: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	62,  // 221: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	64,  // 222: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	66,  // 223: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	70,  // 224: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	68,  // 225: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	72,  // 226: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	74,  // 227: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	76,  // 228: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	42,  // 229: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	94,  // 230: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	106, // 231: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	110, // 232: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	112, // 233: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	114, // 234: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	116, // 235: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	118, // 236: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	120, // 237: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	123, // 238: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	125, // 239: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	129, // 240: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	131, // 241: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	133, // 242: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	135, // 243: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	137, // 244: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	127, // 245: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	78,  // 246: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	80,  // 247: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	86,  // 248: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	88,  // 249: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	90,  // 250: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	103, // 251: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	101, // 252: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 253: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 254: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 255: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	10,  // 256: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 257: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	16,  // 258: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	19,  // 259: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	22,  // 260: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	26,  // 261: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	158, // 262: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	140, // 263: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	149, // 264: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	151, // 265: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	143, // 266: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	146, // 267: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	154, // 268: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	156, // 269: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	30,  // 270: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	32,  // 271: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	34,  // 272: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	36,  // 273: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	38,  // 274: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	41,  // 275: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	45,  // 276: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	47,  // 277: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	49,  // 278: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	51,  // 279: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	55,  // 280: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	57,  // 281: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	61,  // 282: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	63,  // 283: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	65,  // 284: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	67,  // 285: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	71,  // 286: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	69,  // 287: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	73,  // 288: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	75,  // 289: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	77,  // 290: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	43,  // 291: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	95,  // 292: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	107, // 293: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	111, // 294: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	113, // 295: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	115, // 296: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	117, // 297: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	119, // 298: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	121, // 299: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	124, // 300: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	126, // 301: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	130, // 302: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	132, // 303: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	134, // 304: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	136, // 305: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	138, // 306: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	128, // 307: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	79,  // 308: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	81,  // 309: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	87,  // 310: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	89,  // 311: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	91,  // 312: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	105, // 313: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	102, // 314: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 315: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 316: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 317: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	256, // [256:318] is the sub-list for method output_type
-	194, // [194:256] is the sub-list for method input_type
-	194, // [194:194] is the sub-list for extension type_name
-	194, // [194:194] is the sub-list for extension extendee
-	0,   // [0:194] is the sub-list for field type_name
+	182, // 32: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	173, // 33: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	17,  // 34: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	174, // 35: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	175, // 36: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	176, // 37: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	173, // 38: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	173, // 39: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	170, // 40: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	173, // 41: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	182, // 42: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	173, // 43: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	20,  // 44: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
+	17,  // 45: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
+	170, // 46: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	173, // 47: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	23,  // 48: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
+	175, // 49: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	182, // 50: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	182, // 51: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	173, // 52: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	173, // 53: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	170, // 54: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	183, // 55: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	173, // 56: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	173, // 57: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	24,  // 58: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
+	182, // 59: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	173, // 60: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	173, // 61: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	27,  // 62: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	28,  // 63: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
+	173, // 64: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	173, // 65: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	13,  // 66: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
+	184, // 67: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 68: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
+	19,  // 69: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
+	185, // 70: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	17,  // 71: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	52,  // 72: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	186, // 73: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	187, // 74: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	34,  // 75: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
+	39,  // 76: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
+	27,  // 77: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	185, // 78: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	188, // 79: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	189, // 80: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	152, // 81: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	173, // 82: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	173, // 83: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	173, // 84: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	173, // 85: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	173, // 86: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	171, // 87: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	190, // 88: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	173, // 89: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	173, // 90: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	173, // 91: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	39,  // 92: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	173, // 93: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	173, // 94: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	173, // 95: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	173, // 96: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	173, // 97: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	45,  // 98: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	99,  // 99: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	52,  // 100: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	53,  // 101: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	53,  // 102: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	173, // 103: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	53,  // 104: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	173, // 105: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	59,  // 106: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	58,  // 107: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	173, // 108: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	39,  // 109: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	39,  // 110: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	188, // 111: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	184, // 112: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	184, // 113: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	191, // 114: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	184, // 115: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	82,  // 116: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	83,  // 117: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	84,  // 118: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	85,  // 119: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	93,  // 120: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	164, // 121: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	92,  // 122: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	87,  // 123: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
+	192, // 124: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	186, // 125: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	100, // 126: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	98,  // 127: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	99,  // 128: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	96,  // 129: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	173, // 130: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	97,  // 131: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	165, // 132: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	173, // 133: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	93,  // 134: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	104, // 135: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	93,  // 136: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	186, // 137: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	173, // 138: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	109, // 139: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	166, // 140: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	108, // 141: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	167, // 142: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	168, // 143: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	17,  // 144: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	186, // 145: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	187, // 146: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	187, // 147: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	187, // 148: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	193, // 149: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	193, // 150: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	194, // 151: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	194, // 152: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	194, // 153: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	173, // 154: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	173, // 155: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	173, // 156: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	195, // 157: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	177, // 158: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	169, // 159: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	177, // 160: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	171, // 161: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	171, // 162: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	196, // 163: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	196, // 164: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	197, // 165: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	197, // 166: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	187, // 167: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	142, // 168: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	198, // 169: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	194, // 170: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	144, // 171: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	147, // 172: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	153, // 173: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	114, // 174: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	118, // 175: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	123, // 176: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	150, // 177: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	147, // 178: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	199, // 179: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	199, // 180: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	197, // 181: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	197, // 182: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	200, // 183: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	200, // 184: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	173, // 185: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	159, // 186: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	28,  // 187: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	160, // 188: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	160, // 189: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	161, // 190: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	162, // 191: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	173, // 192: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	200, // 193: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	201, // 194: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	173, // 195: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	173, // 196: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	97,  // 197: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	173, // 198: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	8,   // 199: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 200: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	15,  // 201: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	18,  // 202: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	21,  // 203: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	25,  // 204: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	157, // 205: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	139, // 206: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	148, // 207: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	150, // 208: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	141, // 209: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	145, // 210: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	153, // 211: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	155, // 212: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	29,  // 213: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	31,  // 214: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	33,  // 215: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	35,  // 216: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	37,  // 217: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	40,  // 218: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	44,  // 219: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	46,  // 220: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	48,  // 221: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	50,  // 222: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	54,  // 223: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	56,  // 224: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	60,  // 225: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	62,  // 226: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	64,  // 227: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	66,  // 228: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	70,  // 229: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	68,  // 230: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	72,  // 231: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	74,  // 232: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	76,  // 233: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	42,  // 234: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	94,  // 235: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	106, // 236: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	110, // 237: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	112, // 238: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	114, // 239: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	116, // 240: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	118, // 241: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	120, // 242: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	123, // 243: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	125, // 244: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	129, // 245: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	131, // 246: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	133, // 247: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	135, // 248: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	137, // 249: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	127, // 250: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	78,  // 251: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	80,  // 252: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	86,  // 253: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	88,  // 254: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	90,  // 255: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	103, // 256: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	101, // 257: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 258: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 259: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 260: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	10,  // 261: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 262: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	16,  // 263: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	19,  // 264: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	22,  // 265: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	26,  // 266: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	158, // 267: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	140, // 268: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	149, // 269: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	151, // 270: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	143, // 271: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	146, // 272: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	154, // 273: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	156, // 274: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	30,  // 275: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	32,  // 276: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	34,  // 277: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	36,  // 278: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	38,  // 279: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	41,  // 280: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	45,  // 281: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	47,  // 282: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	49,  // 283: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	51,  // 284: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	55,  // 285: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	57,  // 286: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	61,  // 287: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	63,  // 288: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	65,  // 289: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	67,  // 290: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	71,  // 291: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	69,  // 292: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	73,  // 293: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	75,  // 294: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	77,  // 295: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	43,  // 296: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	95,  // 297: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	107, // 298: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	111, // 299: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	113, // 300: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	115, // 301: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	117, // 302: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	119, // 303: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	121, // 304: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	124, // 305: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	126, // 306: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	130, // 307: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	132, // 308: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	134, // 309: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	136, // 310: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	138, // 311: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	128, // 312: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	79,  // 313: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	81,  // 314: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	87,  // 315: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	89,  // 316: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	91,  // 317: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	105, // 318: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	102, // 319: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 320: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 321: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 322: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	261, // [261:323] is the sub-list for method output_type
+	199, // [199:261] is the sub-list for method input_type
+	199, // [199:199] is the sub-list for extension type_name
+	199, // [199:199] is the sub-list for extension extendee
+	0,   // [0:199] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }

@@ -2643,9 +2643,11 @@ type SiteHealth struct {
 	// shares_registry_with are the other members of the group that use the same registry, or the same storage.
 	SharesRegistryWith []string `protobuf:"bytes,150,rep,name=shares_registry_with,json=sharesRegistryWith,proto3" json:"shares_registry_with,omitempty"`
 	// expiries are the certificates, keys and accounts that the site depends on, and that end.
-	Expiries      []*Expiry `protobuf:"bytes,160,rep,name=expiries,proto3" json:"expiries,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Expiries []*Expiry `protobuf:"bytes,160,rep,name=expiries,proto3" json:"expiries,omitempty"`
+	// reason_sentence is reason for translations.
+	ReasonSentence *Sentence `protobuf:"bytes,161,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SiteHealth) Reset() {
@@ -3042,6 +3044,13 @@ func (x *SiteHealth) GetExpiries() []*Expiry {
 	return nil
 }
 
+func (x *SiteHealth) GetReasonSentence() *Sentence {
+	if x != nil {
+		return x.ReasonSentence
+	}
+	return nil
+}
+
 // Expiry is the end of a certificate, a key or an account.
 type Expiry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3407,7 +3416,9 @@ type Disk struct {
 	// free is the number of bytes that the agent can use.
 	Free int64 `protobuf:"varint,1,opt,name=free,proto3" json:"free,omitempty"`
 	// total is the size of the file system in bytes.
-	Total         int64 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
+	Total int64 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
+	// low_since is when the disk became nearly full. Absent: it has room, or an older agent does not report it.
+	LowSince      *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=low_since,json=lowSince,proto3" json:"low_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3454,6 +3465,13 @@ func (x *Disk) GetTotal() int64 {
 		return x.Total
 	}
 	return 0
+}
+
+func (x *Disk) GetLowSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LowSince
+	}
+	return nil
 }
 
 // PendingRef is a ref for which a site's registry differs from the desired state, or whose push is not
@@ -3514,8 +3532,10 @@ type PendingRef struct {
 	// digest_unknown means that the tag shows another image than it should, and that digest is empty because
 	// the ref is known only from the index.
 	DigestUnknown bool `protobuf:"varint,32,opt,name=digest_unknown,json=digestUnknown,proto3" json:"digest_unknown,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// reason_sentence is reason for translations.
+	ReasonSentence *Sentence `protobuf:"bytes,40,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PendingRef) Reset() {
@@ -3695,6 +3715,13 @@ func (x *PendingRef) GetDigestUnknown() bool {
 	return false
 }
 
+func (x *PendingRef) GetReasonSentence() *Sentence {
+	if x != nil {
+		return x.ReasonSentence
+	}
+	return nil
+}
+
 // PendingRuns are the refs in a block of an index that are pending in the same way.
 type PendingRuns struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3839,7 +3866,11 @@ type Trouble struct {
 	// that release was rolled back.
 	Promotes bool `protobuf:"varint,9,opt,name=promotes,proto3" json:"promotes,omitempty"`
 	// deliverer is the member that does the work, if the cause is "shared-storage".
-	Deliverer     string `protobuf:"bytes,10,opt,name=deliverer,proto3" json:"deliverer,omitempty"`
+	Deliverer string `protobuf:"bytes,10,opt,name=deliverer,proto3" json:"deliverer,omitempty"`
+	// summary_sentence is summary for translations.
+	SummarySentence *Sentence `protobuf:"bytes,11,opt,name=summary_sentence,json=summarySentence,proto3" json:"summary_sentence,omitempty"`
+	// mend_sentence is mend for translations.
+	MendSentence  *Sentence `protobuf:"bytes,12,opt,name=mend_sentence,json=mendSentence,proto3" json:"mend_sentence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3944,6 +3975,86 @@ func (x *Trouble) GetDeliverer() string {
 	return ""
 }
 
+func (x *Trouble) GetSummarySentence() *Sentence {
+	if x != nil {
+		return x.SummarySentence
+	}
+	return nil
+}
+
+func (x *Trouble) GetMendSentence() *Sentence {
+	if x != nil {
+		return x.MendSentence
+	}
+	return nil
+}
+
+// Sentence is a text for people, with an ID and arguments by which a reader can translate it. It stands beside the field
+// that has the text alone. It applies only if both have the same text, because an agent on the way may have changed that
+// field. Any agent may drop it.
+type Sentence struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// id is a fixed word. Empty: the text is a name, a number, or the words of a person or of another program.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// text is the English text, with the arguments in it.
+	Text string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	// args are the arguments, in the order that the id defines.
+	Args          []*Sentence `protobuf:"bytes,3,rep,name=args,proto3" json:"args,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Sentence) Reset() {
+	*x = Sentence{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Sentence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Sentence) ProtoMessage() {}
+
+func (x *Sentence) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Sentence.ProtoReflect.Descriptor instead.
+func (*Sentence) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *Sentence) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Sentence) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *Sentence) GetArgs() []*Sentence {
+	if x != nil {
+		return x.Args
+	}
+	return nil
+}
+
 // BlobProgress describes a blob that is being fetched.
 type BlobProgress struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3967,7 +4078,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3979,7 +4090,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3992,7 +4103,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -4059,7 +4170,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4071,7 +4182,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4084,7 +4195,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -4124,7 +4235,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4136,7 +4247,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4149,7 +4260,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -4190,7 +4301,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4202,7 +4313,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4215,7 +4326,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Checksums) GetId() string {
@@ -4257,7 +4368,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4269,7 +4380,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4282,7 +4393,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -4332,7 +4443,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4344,7 +4455,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4357,7 +4468,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -4473,7 +4584,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4485,7 +4596,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4498,7 +4609,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -4533,7 +4644,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4545,7 +4656,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4558,7 +4669,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -4586,7 +4697,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4598,7 +4709,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4611,7 +4722,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -4651,7 +4762,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4663,7 +4774,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4676,7 +4787,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
 }
 
 // IdentifyResponse identifies an agent.
@@ -4714,7 +4825,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4726,7 +4837,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4739,7 +4850,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -4855,7 +4966,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4867,7 +4978,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4880,7 +4991,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -4989,7 +5100,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5001,7 +5112,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5014,7 +5125,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -5040,7 +5151,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5052,7 +5163,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5065,7 +5176,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -5100,7 +5211,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5112,7 +5223,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5125,7 +5236,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -5152,7 +5263,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5164,7 +5275,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5177,7 +5288,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -5396,7 +5507,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x03own\x182 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbe\x11\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x12\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -5454,7 +5565,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\bdiverged\x18\x8e\x01 \x01(\bR\bdiverged\x12,\n" +
 	"\x04down\x18\x8f\x01 \x01(\v2\x17.fanout.tree.v1.TroubleR\x04down\x121\n" +
 	"\x14shares_registry_with\x18\x96\x01 \x03(\tR\x12sharesRegistryWith\x123\n" +
-	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\"\x80\x01\n" +
+	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\x12B\n" +
+	"\x0freason_sentence\x18\xa1\x01 \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\"\x80\x01\n" +
 	"\x06Expiry\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x127\n" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12)\n" +
@@ -5476,10 +5588,11 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"taken_over\x18\x01 \x03(\tR\ttakenOver\"4\n" +
 	"\fRegistryName\x12\x14\n" +
 	"\x05match\x18\x01 \x01(\tR\x05match\x12\x0e\n" +
-	"\x02as\x18\x02 \x01(\tR\x02as\"0\n" +
+	"\x02as\x18\x02 \x01(\tR\x02as\"i\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04free\x18\x01 \x01(\x03R\x04free\x12\x14\n" +
-	"\x05total\x18\x02 \x01(\x03R\x05total\"\xba\x05\n" +
+	"\x05total\x18\x02 \x01(\x03R\x05total\x127\n" +
+	"\tlow_since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\blowSince\"\xfd\x05\n" +
 	"\n" +
 	"PendingRef\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x1e\n" +
@@ -5506,7 +5619,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05ahead\x18\x16 \x01(\bR\x05ahead\x121\n" +
 	"\x05index\x18\x1e \x03(\v2\x1b.fanout.tree.v1.PendingRunsR\x05index\x12\x1b\n" +
 	"\tindex_sum\x18\x1f \x01(\x06R\bindexSum\x12%\n" +
-	"\x0edigest_unknown\x18  \x01(\bR\rdigestUnknown\"\x80\x02\n" +
+	"\x0edigest_unknown\x18  \x01(\bR\rdigestUnknown\x12A\n" +
+	"\x0freason_sentence\x18( \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\"\x80\x02\n" +
 	"\vPendingRuns\x12\x12\n" +
 	"\x04runs\x18\x01 \x03(\rR\x04runs\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x14\n" +
@@ -5518,7 +5632,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06unread\x18\a \x01(\bR\x06unread\x12!\n" +
 	"\fshows_wanted\x18\b \x01(\bR\vshowsWanted\x12\x1f\n" +
 	"\vshows_other\x18\t \x01(\bR\n" +
-	"showsOther\"\x84\x02\n" +
+	"showsOther\"\x88\x03\n" +
 	"\aTrouble\x12\x14\n" +
 	"\x05cause\x18\x01 \x01(\tR\x05cause\x12\x18\n" +
 	"\asummary\x18\x02 \x01(\tR\asummary\x12\x12\n" +
@@ -5531,7 +5645,13 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"exactCause\x12\x1a\n" +
 	"\bpromotes\x18\t \x01(\bR\bpromotes\x12\x1c\n" +
 	"\tdeliverer\x18\n" +
-	" \x01(\tR\tdeliverer\"\xea\x01\n" +
+	" \x01(\tR\tdeliverer\x12C\n" +
+	"\x10summary_sentence\x18\v \x01(\v2\x18.fanout.tree.v1.SentenceR\x0fsummarySentence\x12=\n" +
+	"\rmend_sentence\x18\f \x01(\v2\x18.fanout.tree.v1.SentenceR\fmendSentence\"\\\n" +
+	"\bSentence\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12,\n" +
+	"\x04args\x18\x03 \x03(\v2\x18.fanout.tree.v1.SentenceR\x04args\"\xea\x01\n" +
 	"\fBlobProgress\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x12\n" +
@@ -5662,7 +5782,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*ReportDownRequest)(nil),     // 0: fanout.tree.v1.ReportDownRequest
 	(*ReportDownResponse)(nil),    // 1: fanout.tree.v1.ReportDownResponse
@@ -5705,186 +5825,193 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*PendingRef)(nil),            // 38: fanout.tree.v1.PendingRef
 	(*PendingRuns)(nil),           // 39: fanout.tree.v1.PendingRuns
 	(*Trouble)(nil),               // 40: fanout.tree.v1.Trouble
-	(*BlobProgress)(nil),          // 41: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 42: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 43: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 44: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 45: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 46: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 47: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 48: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 49: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 50: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 51: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 52: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 53: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 54: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 55: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 56: fanout.tree.v1.RaftReply
-	nil,                           // 57: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 58: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 59: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 60: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 61: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 62: fanout.catalog.v1.Record
-	(*v1.Access)(nil),             // 63: fanout.catalog.v1.Access
-	(*v1.Position)(nil),           // 64: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 65: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 66: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 67: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 68: fanout.catalog.v1.Partial
-	(*v1.Ancestor)(nil),           // 69: fanout.catalog.v1.Ancestor
-	(*v1.Freeze)(nil),             // 70: fanout.catalog.v1.Freeze
-	(*v11.Manifest)(nil),          // 71: fanout.transfer.v1.Manifest
-	(*v1.FrozenTag)(nil),          // 72: fanout.catalog.v1.FrozenTag
-	(*timestamppb.Timestamp)(nil), // 73: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 74: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 75: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 76: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 77: fanout.catalog.v1.RateOverride
-	(*v1.GroupValues)(nil),        // 78: fanout.catalog.v1.GroupValues
-	(v11.DeltaStep)(0),            // 79: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 80: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 81: fanout.catalog.v1.Change
+	(*Sentence)(nil),              // 41: fanout.tree.v1.Sentence
+	(*BlobProgress)(nil),          // 42: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 43: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 44: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 45: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 46: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 47: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 48: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 49: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 50: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 51: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 52: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 53: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 54: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 55: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 56: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 57: fanout.tree.v1.RaftReply
+	nil,                           // 58: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 59: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 60: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 61: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 62: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 63: fanout.catalog.v1.Record
+	(*v1.Access)(nil),             // 64: fanout.catalog.v1.Access
+	(*v1.Position)(nil),           // 65: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 66: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 67: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 68: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 69: fanout.catalog.v1.Partial
+	(*v1.Ancestor)(nil),           // 70: fanout.catalog.v1.Ancestor
+	(*v1.Freeze)(nil),             // 71: fanout.catalog.v1.Freeze
+	(*v11.Manifest)(nil),          // 72: fanout.transfer.v1.Manifest
+	(*v1.FrozenTag)(nil),          // 73: fanout.catalog.v1.FrozenTag
+	(*timestamppb.Timestamp)(nil), // 74: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 75: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 76: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 77: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 78: fanout.catalog.v1.RateOverride
+	(*v1.GroupValues)(nil),        // 79: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 80: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 81: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 82: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	40,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
-	62,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	62,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	63,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
-	62,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
+	63,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	63,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	64,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
+	63,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
 	12,  // 5: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
 	15,  // 6: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
 	16,  // 7: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
 	28,  // 8: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	64,  // 9: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	65,  // 10: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	57,  // 11: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	66,  // 12: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	67,  // 13: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	68,  // 14: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	64,  // 15: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	65,  // 9: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	66,  // 10: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	58,  // 11: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	67,  // 12: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	68,  // 13: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	69,  // 14: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	65,  // 15: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
 	18,  // 16: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
 	19,  // 17: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
 	23,  // 18: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
 	24,  // 19: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
 	20,  // 20: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	64,  // 21: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	69,  // 22: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	65,  // 21: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	70,  // 22: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	20,  // 23: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	70,  // 24: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
+	71,  // 24: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
 	22,  // 25: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
 	21,  // 26: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
 	21,  // 27: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
-	62,  // 28: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	71,  // 29: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	64,  // 30: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	65,  // 31: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	72,  // 32: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	64,  // 33: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	73,  // 34: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	70,  // 35: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	63,  // 28: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	72,  // 29: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	65,  // 30: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	66,  // 31: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	73,  // 32: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	65,  // 33: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	74,  // 34: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	71,  // 35: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
 	25,  // 36: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
 	26,  // 37: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	63,  // 38: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	64,  // 38: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
 	6,   // 39: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	74,  // 40: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	73,  // 41: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	75,  // 40: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	74,  // 41: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
 	38,  // 42: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
 	27,  // 43: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	73,  // 44: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	74,  // 44: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
 	29,  // 45: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
 	30,  // 46: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
 	38,  // 47: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	42,  // 48: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	64,  // 49: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	58,  // 50: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	73,  // 51: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	65,  // 52: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	75,  // 53: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	70,  // 54: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	73,  // 55: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	65,  // 56: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	76,  // 57: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	77,  // 58: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	78,  // 59: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	73,  // 60: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	43,  // 48: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	65,  // 49: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	59,  // 50: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	74,  // 51: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	66,  // 52: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	76,  // 53: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	71,  // 54: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	74,  // 55: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	66,  // 56: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	77,  // 57: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	78,  // 58: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	79,  // 59: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	74,  // 60: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
 	37,  // 61: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
 	37,  // 62: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	73,  // 63: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	73,  // 64: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	73,  // 65: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	73,  // 66: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	65,  // 67: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	73,  // 68: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	74,  // 63: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	74,  // 64: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	74,  // 65: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	74,  // 66: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	66,  // 67: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	74,  // 68: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
 	40,  // 69: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
 	36,  // 70: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	73,  // 71: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	74,  // 71: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
 	35,  // 72: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	73,  // 73: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	74,  // 73: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
 	33,  // 74: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
 	32,  // 75: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
 	40,  // 76: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
 	31,  // 77: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
-	73,  // 78: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	34,  // 79: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	40,  // 80: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	73,  // 81: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	73,  // 82: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	40,  // 83: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	41,  // 84: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	39,  // 85: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	73,  // 86: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	79,  // 87: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	80,  // 88: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	28,  // 89: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	44,  // 90: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	59,  // 91: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	46,  // 92: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	22,  // 93: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	22,  // 94: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	25,  // 95: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 96: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	44,  // 97: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 98: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	21,  // 99: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 100: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	81,  // 101: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	49,  // 102: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	62,  // 103: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	60,  // 104: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	61,  // 105: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	53,  // 106: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	50,  // 107: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	54,  // 108: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	80,  // 109: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	51,  // 110: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	55,  // 111: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	14,  // 112: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	43,  // 113: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	47,  // 114: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 115: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 116: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 117: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	50,  // 118: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 119: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 120: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 121: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 122: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	45,  // 123: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	48,  // 124: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 125: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 126: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 127: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	51,  // 128: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 129: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 130: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 131: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	122, // [122:132] is the sub-list for method output_type
-	112, // [112:122] is the sub-list for method input_type
-	112, // [112:112] is the sub-list for extension type_name
-	112, // [112:112] is the sub-list for extension extendee
-	0,   // [0:112] is the sub-list for field type_name
+	41,  // 78: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	74,  // 79: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	34,  // 80: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	40,  // 81: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	74,  // 82: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	74,  // 83: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	74,  // 84: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	40,  // 85: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	42,  // 86: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	39,  // 87: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	41,  // 88: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	41,  // 89: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	41,  // 90: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	41,  // 91: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	74,  // 92: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	80,  // 93: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	81,  // 94: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	28,  // 95: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	45,  // 96: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	60,  // 97: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	47,  // 98: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	22,  // 99: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	22,  // 100: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	25,  // 101: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 102: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	45,  // 103: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 104: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	21,  // 105: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 106: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	82,  // 107: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	50,  // 108: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	63,  // 109: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	61,  // 110: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	62,  // 111: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	54,  // 112: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	51,  // 113: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	55,  // 114: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	81,  // 115: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	52,  // 116: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	56,  // 117: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	14,  // 118: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	44,  // 119: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	48,  // 120: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 121: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 122: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 123: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	51,  // 124: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 125: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 126: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 127: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 128: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	46,  // 129: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	49,  // 130: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 131: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 132: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 133: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	52,  // 134: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 135: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 136: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 137: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	128, // [128:138] is the sub-list for method output_type
+	118, // [118:128] is the sub-list for method input_type
+	118, // [118:118] is the sub-list for extension type_name
+	118, // [118:118] is the sub-list for extension extendee
+	0,   // [0:118] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -5910,7 +6037,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 		(*AttachResponse_Parents)(nil),
 	}
 	file_fanout_tree_v1_tree_proto_msgTypes[23].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[52].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[53].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -5921,7 +6048,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   62,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
