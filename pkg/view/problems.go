@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -37,6 +38,8 @@ type Problem struct {
 	Manual string `json:"manual"`
 	// Affected are the other groups that suffer from the problem. They get no problem of their own for it.
 	Affected []string `json:"affected,omitempty"`
+	// Sentences are Summary and Fix for translations, if a site has reported them. Otherwise Cause and Args are enough.
+	Sentences Sentences `json:"sentences,omitzero"`
 }
 
 // Subject is what has a problem: a group, a site of a group, a ref or a rollout. If it is empty, it is the whole fabric.
@@ -241,18 +244,18 @@ func (t *Tree) redirectFixes() {
 	if !slices.ContainsFunc(t.Groups, Group.isDown) {
 		return
 	}
-	fixes := map[string]string{} // by the affected group
+	outages := map[string]Problem{} // by the affected group
 	for _, p := range t.Problems() {
 		if p.isSilence() {
 			for _, group := range p.Affected {
-				fixes[group] = p.Fix
+				outages[group] = p
 			}
 		}
 	}
 	for _, g := range t.Groups {
 		for i, m := range g.Members {
-			if fix := fixes[g.Group]; fix != "" && m.stateProblem(g.Group).isSilence() {
-				g.Members[i].Mend = fix
+			if p := outages[g.Group]; p.Fix != "" && m.stateProblem(g.Group).isSilence() {
+				g.Members[i].Mend, g.Members[i].Sentences.Mend = p.Fix, p.Sentences.Fix
 			}
 		}
 	}
@@ -269,11 +272,12 @@ func (p Problem) isSilence() bool { return p.Cause == causeUnreachable || p.Caus
 
 func (g Group) stateProblem() Problem {
 	p := Problem{Cause: causeOfState(g.State), Severity: SeverityError, Subject: Subject{Group: g.Group},
-		State: g.State, Summary: g.Reason}
+		State: g.State, Summary: g.Reason, Sentences: Sentences{Summary: g.Sentences.Reason}}
 	switch {
 	case p.Cause == causeUnreachable:
 		p.Since = g.LastContact
-		p.Fix = "start the agents of " + g.Group + ", or fix the network from them to the group above"
+		fix := sentence.New("fix-group-unreachable", "start the agents of %s, or fix the network from them to the group above", g.Group)
+		p.Fix, p.Sentences.Fix = fix.GetText(), sentenceOf(fix.GetText(), fix)
 	case g.DetachedSince != nil:
 		p.Cause, p.Since = causeNoParent, g.DetachedSince
 	}

@@ -47,7 +47,8 @@ func (m Member) problems(group string, now *time.Time) (out []Problem) {
 
 func (m Member) stateProblem(group string) Problem {
 	return Problem{Cause: cmp.Or(m.ExactCause, m.Cause, causeOfState(m.State)), Severity: SeverityError,
-		Subject: Subject{Group: group, Site: m.Site}, State: m.State, Since: m.Since, Summary: m.Reason, Fix: m.Mend}
+		Subject: Subject{Group: group, Site: m.Site}, State: m.State, Since: m.Since, Summary: m.Reason, Fix: m.Mend,
+		Sentences: Sentences{Summary: m.Sentences.Reason, Fix: m.Sentences.Mend}}
 }
 
 // causeOfState returns the cause for a state that was reported without one.

@@ -50,6 +50,8 @@ type Group struct {
 	Answers bool `json:"answers"`
 	// DisplayName is how people call the group, if headquarters has given it a name.
 	DisplayName string `json:"displayName,omitempty"`
+	// Sentences are the texts above, for translations.
+	Sentences Sentences `json:"sentences,omitzero"`
 }
 
 // GroupFreeze is the active freeze of a Group.
@@ -116,6 +118,8 @@ type Member struct {
 	AcceptedChanged uint64 `json:"acceptedChanged,omitempty"`
 	// Expiries are the ends of its certificates, keys and accounts.
 	Expiries Expiries `json:"expiries,omitzero"`
+	// Sentences are the texts above, for translations.
+	Sentences Sentences `json:"sentences,omitzero"`
 }
 
 // TreeOf converts a response.
@@ -132,7 +136,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 			Labels: g.GetLabels(), LastContact: moment(g.GetLastContact()), Members: []Member{},
 			Worst: g.GetWorst(), WorstAt: g.GetWorstAt(), BytesLeft: g.GetBytesLeft(),
 			EtaSeconds: finite(g.GetEtaSeconds()), DetachedSince: moment(g.GetDetachedSince()),
-			Answers: g.GetAnswers(), DisplayName: g.GetDisplayName(),
+			Answers: g.GetAnswers(), DisplayName: g.GetDisplayName(), Sentences: groupSentences(g),
 		}
 		if doc.Labels == nil {
 			doc.Labels = map[string]string{}
@@ -161,6 +165,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 				CertificateRenews:  m.GetCertificateRenews(),
 				AcceptedMissing:    m.GetAcceptedMissing(), AcceptedChanged: m.GetAcceptedChanged(),
 				Mode: modeOf(m), TakenOver: strings.Join(m.GetShadow().GetTakenOver(), ", "),
+				Sentences: memberSentences(m),
 			})
 		}
 		t.Groups = append(t.Groups, doc)

@@ -31,6 +31,8 @@ type Unpublished struct {
 	Mend        string     `json:"mend"`
 	Attempts    uint32     `json:"attempts"`
 	NextAttempt *time.Time `json:"nextAttempt,omitempty"`
+	// Sentences are the texts above, for translations.
+	Sentences Sentences `json:"sentences,omitzero"`
 }
 
 func unpublishedOf(list []*treev1.PendingRef) (out []Unpublished) {
@@ -41,6 +43,7 @@ func unpublishedOf(list []*treev1.PendingRef) (out []Unpublished) {
 			Referrers: p.GetReferrers(), Unread: p.GetUnread(), Since: moment(p.GetSince()),
 			Reason: p.GetReason(), Cause: t.GetCause(), ExactCause: t.GetExactCause(),
 			Summary: t.GetSummary(), Mend: t.GetMend(), Attempts: p.GetAttempts(), NextAttempt: moment(p.GetNextAttempt()),
+			Sentences: sentencesOf(p, t),
 		})
 	}
 	return out

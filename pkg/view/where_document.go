@@ -70,6 +70,8 @@ type Site struct {
 	LastSeen    *time.Time `json:"lastSeen,omitempty"`
 	LastDigest  string     `json:"lastDigest,omitempty"`
 	LastUnknown bool       `json:"lastUnknown,omitempty"`
+	// Sentences are the texts above, for translations.
+	Sentences Sentences `json:"sentences,omitzero"`
 }
 
 // Pending is the document of /api/v1/pending.
@@ -117,6 +119,7 @@ func SitesOf(refs []*adminv1.SiteRef) []Site {
 			RegistryRef: s.GetRegistryRef(), Confirmed: s.GetConfirmed(), Purge: s.GetPurge(),
 			BytesReceived: s.GetBytesReceived(), BytesSaved: s.GetBytesSaved(), Version: s.GetVersion(),
 			LastSeen: moment(s.GetLastSeen()), LastDigest: s.GetLastDigest(), LastUnknown: s.GetLastUnknown(),
+			Sentences: sentencesOf(s, s.GetTrouble()),
 		})
 	}
 	return sites
@@ -128,7 +131,7 @@ func PendingOf(r *adminv1.PendingResponse) Pending {
 		AsOf: moment(r.GetAsOf()), Refs: []PendingRef{}, RefsTotal: r.GetRefsTotal()}
 	for _, p := range r.GetRefs() {
 		t, at := p.GetTrouble(), SitesOf([]*adminv1.SiteRef{p.GetAt()})[0]
-		at.ExactCause = t.GetExactCause()
+		at.ExactCause, at.Sentences = t.GetExactCause(), sentencesOf(p.GetAt(), t)
 		doc.Refs = append(doc.Refs, PendingRef{Ref: p.GetRef(), Site: at, Cause: t.GetCause(),
 			Summary: t.GetSummary(), Mend: t.GetMend()})
 	}

@@ -31,6 +31,8 @@ type Why struct {
 	Unpublished []Unpublished `json:"unpublished,omitempty"`
 	// Version names Digest, as in a Where.
 	Version string `json:"version,omitempty"`
+	// Sentences are the texts above, for translations.
+	Sentences Sentences `json:"sentences,omitzero"`
 }
 
 // Hop is a group on the route, or at its end the site.
@@ -72,6 +74,8 @@ type Hop struct {
 	Summary     string     `json:"summary"`
 	// BlobSince is when the blob was requested.
 	BlobSince *time.Time `json:"blobSince,omitempty"`
+	// Sentences are the texts above, for translations.
+	Sentences Sentences `json:"sentences,omitzero"`
 }
 
 // Receipt describes the delivery of a ref to a site.
@@ -91,6 +95,10 @@ func WhyOf(r *adminv1.WhyResponse) Why {
 		Answer: r.GetAnswer(), Cause: r.GetCause(), ExactCause: r.GetExactCause(), Mend: r.GetMend(),
 		AsOf: moment(r.GetAsOf()), Notes: append([]string{}, r.GetNotes()...), Hops: []Hop{},
 		Unpublished: unpublishedOf(r.GetUnpublished()),
+		Sentences: Sentences{
+			Answer: sentenceOf(r.GetAnswer(), r.GetAnswerSentence()),
+			Mend:   sentenceOf(r.GetMend(), r.GetMendSentence()),
+		},
 	}
 	for _, h := range r.GetHops() {
 		w.Hops = append(w.Hops, hopOf(h))
@@ -110,7 +118,7 @@ func hopOf(h *adminv1.WhyHop) Hop {
 		Since: moment(h.GetSince()), Source: b.GetSource(), Blob: b.GetDigest(), BytesDone: b.GetHave(),
 		BytesTotal: b.GetSize(), BytesLeft: h.GetBytesLeft(), Rate: b.GetRate(), DeltaStep: states.DeltaSteps[b.GetDeltaStep()].Name,
 		BlobSince: moment(b.GetSince()), Attempts: h.GetAttempts(), NextAttempt: moment(h.GetNextAttempt()),
-		LastContact: moment(h.GetLastContact()), Live: h.GetLive(), Away: h.GetAway(),
+		LastContact: moment(h.GetLastContact()), Live: h.GetLive(), Away: h.GetAway(), Sentences: sentencesOf(h, t),
 	}
 	if r := h.GetReceipt(); r != nil {
 		doc.Receipt = &Receipt{At: moment(r.GetAt()), Bytes: r.GetBytes(), Sources: append([]string{}, r.GetSources()...),

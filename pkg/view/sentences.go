@@ -1,0 +1,74 @@
+package view
+
+import (
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// Sentences has the English texts of a document as IDs with arguments, for translations. Each field stands for the key
+// with the same name beside it. It is absent if that text has no ID, as with older agents.
+type Sentences struct {
+	Answer  *Sentence `json:"answer,omitempty"`
+	Reason  *Sentence `json:"reason,omitempty"`
+	Summary *Sentence `json:"summary,omitempty"`
+	Mend    *Sentence `json:"mend,omitempty"`
+	Fix     *Sentence `json:"fix,omitempty"`
+}
+
+// Sentence is one of Sentences.
+type Sentence struct {
+	ID string `json:"id"`
+	// Args are strings, and other sentences.
+	Args []any `json:"args,omitempty"`
+}
+
+// sentenceOf converts the candidate that has the text. It returns nil if there is none with an ID.
+func sentenceOf(text string, candidates ...*treev1.Sentence) *Sentence {
+	s := sentence.Of(text, candidates...)
+	if s.GetId() == "" {
+		return nil
+	}
+	doc := &Sentence{ID: s.GetId()}
+	for _, arg := range s.GetArgs() {
+		if arg.GetId() == "" {
+			doc.Args = append(doc.Args, arg.GetText())
+		} else {
+			doc.Args = append(doc.Args, sentenceOf(arg.GetText(), arg))
+		}
+	}
+	return doc
+}
+
+// explained is a message with a reason, and perhaps with a problem behind it.
+type explained interface {
+	GetReason() string
+	GetReasonSentence() *treev1.Sentence
+}
+
+// sentencesOf converts the sentences of a reason and of its problem. The reason is often the summary of the problem.
+func sentencesOf(m explained, t *treev1.Trouble) Sentences {
+	return Sentences{
+		Reason:  sentenceOf(m.GetReason(), m.GetReasonSentence(), t.GetSummarySentence()),
+		Summary: sentenceOf(t.GetSummary(), t.GetSummarySentence()),
+		Mend:    sentenceOf(t.GetMend(), t.GetMendSentence()),
+	}
+}
+
+// memberSentences is sentencesOf for a Member, which has no summary.
+func memberSentences(m *adminv1.TreeMember) Sentences {
+	s := sentencesOf(m, m.GetTrouble())
+	s.Summary = nil
+	return s
+}
+
+// groupSentences converts the reason of a group, if it is that of a member.
+func groupSentences(g *adminv1.TreeGroup) Sentences {
+	var candidates []*treev1.Sentence
+	for _, m := range g.GetMembers() {
+		if reason := sentence.Of(m.GetReason(), m.GetReasonSentence(), m.GetTrouble().GetSummarySentence()); reason.GetId() != "" {
+			candidates = append(candidates, reason, sentence.Colon(m.GetSite(), reason))
+		}
+	}
+	return Sentences{Reason: sentenceOf(g.GetReason(), candidates...)}
+}
