@@ -152,7 +152,9 @@ func (a *Agent) ExplainDrift(ref catalog.Ref, shown string) *treev1.Trouble {
 func (a *Agent) ExplainWithError(err error) *treev1.Trouble { return a.Explainer.ExplainWithError(err) }
 
 // Deprecated: FixFor is internal to the agent.
-func (a *Agent) FixFor(cause string, ref catalog.Ref) string { return a.Explainer.FixFor(cause, ref) }
+func (a *Agent) FixFor(cause string, ref catalog.Ref) string {
+	return a.Explainer.FixFor(cause, ref).GetText()
+}
 
 // Deprecated: Frozen is internal to the agent.
 func (a *Agent) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
@@ -332,7 +334,7 @@ func (a *Agent) Tenant(repo string) string { return a.Names.Tenant(repo) }
 
 // Deprecated: ToCreate is internal to the agent.
 func (a *Agent) ToCreate(cause, repo string, most int) string {
-	return a.Explainer.ToCreate(cause, repo, most)
+	return a.Explainer.ToCreate(cause, repo, most).GetText()
 }
 
 // Deprecated: TracePublish is internal to the agent.

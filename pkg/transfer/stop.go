@@ -18,6 +18,8 @@ type StoppedError struct {
 	Until       time.Time // zero: the stop has no end
 	// Imported is when a site on this side of the link last got content from a disk. Other content may thus be able to come.
 	Imported time.Time
+	// Sentences has Reason and Fix for translations. The agents encode it, and this package only passes it on.
+	Sentences string
 }
 
 func (e StoppedError) Error() string { return e.Reason }
@@ -35,7 +37,7 @@ func StopOf(err error) (stop StoppedError, found bool) {
 
 // status returns the error for a caller. Earlier versions read it as ErrLater.
 func (e StoppedError) status() error {
-	detail := &transferv1.Stop{Reason: e.Reason, Fix: e.Fix}
+	detail := &transferv1.Stop{Reason: e.Reason, Fix: e.Fix, Sentences: []byte(e.Sentences)}
 	if !e.Until.IsZero() {
 		detail.Seconds = max(time.Until(e.Until), time.Millisecond).Seconds()
 	}
@@ -51,13 +53,17 @@ func (e StoppedError) status() error {
 
 // fromStop is the inverse of status. It returns nil for any other error.
 func fromStop(err error) error {
-	const longestText = 1000
+	const longestText, longestSentences = 1000, 4000
 	for _, d := range status.Convert(err).Details() {
 		if detail, ok := d.(*transferv1.Stop); ok && len(detail.GetReason())+len(detail.GetFix()) <= longestText {
-			return StoppedError{
+			stop := StoppedError{
 				Reason: detail.GetReason(), Fix: detail.GetFix(),
 				Until: fromNow(detail.GetSeconds(), time.Second), Imported: fromNow(detail.GetImported(), -time.Second),
 			}
+			if len(detail.GetSentences()) <= longestSentences {
+				stop.Sentences = string(detail.GetSentences())
+			}
+			return stop
 		}
 	}
 	return nil

@@ -25,16 +25,19 @@ type Sentence struct {
 
 // sentenceOf converts the candidate that has the text. It returns nil if there is none with an ID.
 func sentenceOf(text string, candidates ...*treev1.Sentence) *Sentence {
-	s := sentence.Of(text, candidates...)
-	if s.GetId() == "" {
-		return nil
+	if s := sentence.Of(text, candidates...); sentence.Translatable(s) {
+		return convertSentence(s)
 	}
+	return nil
+}
+
+func convertSentence(s *treev1.Sentence) *Sentence {
 	doc := &Sentence{ID: s.GetId()}
 	for _, arg := range s.GetArgs() {
 		if arg.GetId() == "" {
 			doc.Args = append(doc.Args, arg.GetText())
 		} else {
-			doc.Args = append(doc.Args, sentenceOf(arg.GetText(), arg))
+			doc.Args = append(doc.Args, convertSentence(arg))
 		}
 	}
 	return doc
@@ -66,7 +69,8 @@ func memberSentences(m *adminv1.TreeMember) Sentences {
 func groupSentences(g *adminv1.TreeGroup) Sentences {
 	var candidates []*treev1.Sentence
 	for _, m := range g.GetMembers() {
-		if reason := sentence.Of(m.GetReason(), m.GetReasonSentence(), m.GetTrouble().GetSummarySentence()); reason.GetId() != "" {
+		reason := sentence.Of(m.GetReason(), m.GetReasonSentence(), m.GetTrouble().GetSummarySentence())
+		if sentence.Translatable(reason) {
 			candidates = append(candidates, reason, sentence.Colon(m.GetSite(), reason))
 		}
 	}

@@ -233,7 +233,7 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 		}
 		for _, step := range states.DeltaSteps {
 			if step.Name == h.DeltaStep {
-				still = step.Text
+				still = step.Sentence.GetText()
 			}
 		}
 		add("%s, %s", line, cmp.Or(rate(h.Rate), still))

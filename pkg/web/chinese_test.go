@@ -91,12 +91,13 @@ func (s *script) call(function string, documents ...any) (texts []string) {
 var others = []string{
 	"Failed to process request due to 'app:1' configured as immutable", "the resource is being changed",
 	"current image with 2 vulnerabilities",
+	"Go back to an earlier version", "Damaged files", // sections of the manual
 	"the fair", "page 7 already freed", "it is stale", "it says why", "add it", "give it", "look above", "start it", "look at it",
 }
 
 var (
 	quotations = regexp.MustCompile(`“([^”]*)”`)
-	commands   = regexp.MustCompile(`fanoutctl( [a-z]+){1,2}|--keep DIGEST|--url \S+|\S*/\S+:\S+|--plan \w+|RAFT-ADDRESS|skopeo copy --format \w+|or vector\(0\)`)
+	commands   = regexp.MustCompile(`fanoutctl( [a-z]+){1,2}|--keep DIGEST|--rate RATE --for 2h|--url \S+|\S*/\S+:\S+|--plan \w+|RAFT-ADDRESS|skopeo copy --format \w+|or vector\(0\)`)
 	english    = regexp.MustCompile(`[A-Za-z']{2,}[,;]? [A-Za-z']{2,}[^\p{Han}]*`)
 )
 

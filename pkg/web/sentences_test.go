@@ -15,24 +15,18 @@ import (
 	"testing"
 )
 
-// spoken are the sources of sentences that reach the page.
+// spoken are the sources of texts that reach the page without an ID. The summaries of causes have one, but also become
+// events and reasons of rollouts, which don't.
 var spoken = []string{
-	"agent/internal/status/overview/purge.go", "agent/internal/link/budgets/route.go",
+	"agent/internal/status/overview/purge.go",
 	"catalog/rollout_advance.go", "catalog/rollout_gate.go", "catalog/rollout_observe.go", "catalog/rollout_start.go", "catalog/rollout_steer.go",
 	"catalog/rollout_back.go", "catalog/rollout_join.go", "catalog/rollout_cover.go", "catalog/rollout_settle.go",
 	"catalog/rollout_explain.go", "catalog/rules_level0.go",
-	"reconcile/merge.go", "tree/group_health.go",
-	"agent/internal/status/report/health.go", "agent/internal/site/desired/record.go", "agent/internal/status/overview/unpublished.go",
-	"agent/internal/status/overview/where.go", "agent/internal/replicate/publish/unpublished.go", "agent/internal/site/refs/unpublished.go",
-	"agent/internal/api/admin/why.go", "agent/internal/status/causes/waits.go", "agent/internal/replicate/deliver/ahead.go",
-	"agent/internal/replicate/deliver/rollout.go", "agent/internal/replicate/deliver/sets.go", "agent/internal/replicate/deliver/phases.go",
-	"agent/internal/status/diagnose/verdict.go", "agent/internal/status/diagnose/why.go", "agent/internal/status/confirm.go",
-	"agent/internal/status/describe.go", "agent/internal/status/purge.go", "agent/internal/status/signature.go",
-	"agent/internal/status/overview/problems.go", "view/unread.go",
-	"agent/internal/rollout/again.go", "agent/internal/rollout/freeze.go", "agent/internal/rollout/frozen.go", "agent/internal/rollout/missed.go",
+	"reconcile/merge.go", "tree/group_health.go", "agent/internal/status/overview/unpublished.go",
+	"agent/internal/status/overview/where.go", "agent/internal/api/admin/why.go", "view/unread.go",
+	"agent/internal/rollout/freeze.go", "agent/internal/rollout/frozen.go", "agent/internal/rollout/missed.go",
 	"agent/internal/rollout/observe.go", "agent/internal/rollout/shadow.go",
-	"agent/internal/replicate/deliver/admission.go", "agent/internal/site/refs/order.go", "agent/internal/site/refs/content.go",
-	"agent/internal/status/causes/causes.go", "agent/internal/status/causes/explainer.go",
+	"agent/internal/status/causes/causes.go", "agent/internal/status/causes/releases.go",
 }
 
 // failing are the sources of errors that reach the page: those of connections, of the checks of a rollout, of a group
@@ -74,11 +68,14 @@ var parts = []string{"%s by %s: %s", "%s: %s", "%s; %s", "%s UTC", "more unpubli
 // TestSentences: the page has a Chinese text for each sentence that agents write.
 func TestSentences(t *testing.T) {
 	known := map[string]bool{}
-	for _, name := range []string{"sentences", "summaries", "fixes", "failures"} {
-		for _, m := range stored(t, "assets/"+name+".js", `(?m)^  (\[".*"\]),$`) {
+	for _, name := range []string{"sentences", "translations", "failures"} {
+		for _, m := range stored(t, "assets/"+name+".js", `(?m)^  (?:"[a-z-]+": )?(\[".*", ".*"\]),$`) {
 			var pair [2]string
 			if err := json.Unmarshal([]byte(m[1]), &pair); err != nil {
 				t.Fatalf("%s: %v", m[1], err)
+			}
+			if name == "translations" { // the English comes second there
+				pair[0], pair[1] = pair[1], pair[0]
 			}
 			if known[pair[0]] {
 				t.Errorf("%s.js has %q, which is there already", name, pair[0])
@@ -160,10 +157,6 @@ func sentences(t *testing.T, file string, without []string, only map[string]int,
 	var add func(ast.Node) bool
 	add = func(n ast.Node) bool {
 		if call, ok := n.(*ast.CallExpr); ok && slices.Contains(without, called(call)) {
-			if called(call) == "New" && len(call.Args) == 3 { // causes.New: a summary, and what to do
-				ast.Inspect(call.Args[1], add)
-				ast.Inspect(call.Args[2], add)
-			}
 			return false
 		}
 		e, ok := n.(ast.Expr)

@@ -1,8 +1,8 @@
 // Package sentence builds English texts that a reader can translate without parsing them.
 //
-// A sentence has an ID and arguments, and an argument can be a sentence. The agent that finds a cause or a wait writes
-// the sentence, and sends it beside the plain text. The web page has a Chinese text for each ID. Nothing is stored, and
-// nothing but a translation depends on a sentence, so any agent may drop one.
+// A sentence has an ID and arguments. An argument is a value, such as a name, or another sentence. The agent that finds a
+// cause or a wait writes the sentence, and sends it beside the plain text. The web page has a Chinese text for each ID.
+// Sentences are not stored, and only translations depend on them, so any agent may drop one.
 //
 // The English of an ID may change. Its meaning and the order of its arguments may not, because a page also shows agents
 // of other versions. Write the ID and the format as literals in the call of New: a test of pkg/web reads them there.
@@ -15,55 +15,75 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// Sentence is a text with its ID and arguments. nil is the empty text. Nobody changes a sentence once it is built, so
+// Sentence is a text with its ID and arguments. nil is the empty text. Nobody changes a sentence after it is built, so
 // messages can share it.
 type Sentence = treev1.Sentence
 
-// New returns a sentence. Each %s in format stands for the next argument, which is a *Sentence or is printed as a value.
+// New returns a sentence. Each %s in format stands for the next argument, which is a *Sentence or a value.
 func New(id, format string, args ...any) *Sentence {
-	s := &Sentence{Id: id}
+	s := &Sentence{Id: id, Args: make([]*Sentence, len(args))}
 	texts := make([]any, len(args))
 	for i, arg := range args {
-		part, isSentence := arg.(*Sentence)
-		if !isSentence {
-			part = Plain(fmt.Sprint(arg))
-		}
-		if part == nil {
-			part = &Sentence{}
-		}
-		s.Args = append(s.Args, part)
-		texts[i] = part.GetText()
+		s.Args[i] = argument(arg)
+		texts[i] = s.Args[i].GetText()
 	}
 	s.Text = fmt.Sprintf(format, texts...)
 	return s
 }
 
-// Plain returns a text that has no ID, such as a name, or the words of a person or of another program.
-func Plain(text string) *Sentence {
+func argument(arg any) *Sentence {
+	s, isSentence := arg.(*Sentence)
+	switch {
+	case !isSentence:
+		// An error can contain any bytes, and protobuf refuses to send a message with invalid text.
+		return &Sentence{Text: strings.ToValidUTF8(fmt.Sprint(arg), "?")}
+	case s == nil:
+		return &Sentence{}
+	}
+	return s
+}
+
+const quoteID = "quote"
+
+// Quote returns words that have no ID: an error, a stored reason, or the text of an older agent.
+func Quote(text string) *Sentence {
 	if text == "" {
 		return nil
 	}
-	// An error can quote any bytes, and protobuf refuses to send a message with invalid text.
-	return &Sentence{Text: strings.ToValidUTF8(text, "?")}
+	return New(quoteID, "%s", text)
 }
 
-// Of returns the sentence of a text that has arrived in a message: the first candidate that has this text, or else the
-// plain text. An older agent sends no sentence, and changes a text without changing the sentence beside it.
+// Translatable reports whether a sentence says more than its plain text.
+func Translatable(s *Sentence) bool { return s.GetId() != "" && s.GetId() != quoteID }
+
+// Fields returns the values of the two fields with which a message sends a sentence.
+func Fields(s *Sentence) (text string, beside *Sentence) {
+	if !Translatable(s) {
+		return s.GetText(), nil
+	}
+	return s.GetText(), s
+}
+
+// Of returns the sentence of a text in a message: the first candidate that has this text, or else a quote. An older agent
+// sends no sentence, and may change a text without changing the sentence beside it.
 func Of(text string, candidates ...*Sentence) *Sentence {
 	for _, s := range candidates {
 		if s != nil && s.GetText() == text {
 			return s
 		}
 	}
-	return Plain(text)
+	return Quote(text)
 }
+
+// State returns the name of a state or a phase.
+func State(word string) *Sentence { return New("state", "%s", word) }
 
 // Join returns "a; b; c". It leaves out empty parts.
 func Join(parts ...*Sentence) *Sentence {
 	var all *Sentence
 	for _, part := range parts {
 		switch {
-		case part.GetText() == "":
+		case part == nil:
 		case all == nil:
 			all = part
 		default:
@@ -73,18 +93,29 @@ func Join(parts ...*Sentence) *Sentence {
 	return all
 }
 
-// Colon returns "subject: s", or the subject alone if s is empty. The subject is a name or a sentence.
-func Colon(subject any, s *Sentence) *Sentence {
-	if s.GetText() == "" {
-		return New("alone", "%s", subject)
-	}
-	return New("colon", "%s: %s", subject, s)
-}
+// Colon returns "subject: s". The subject is a name or a sentence.
+func Colon(subject any, s *Sentence) *Sentence { return New("colon", "%s: %s", subject, s) }
 
 // Detailed returns "s (details)", or s if there are no details.
 func Detailed(s, details *Sentence) *Sentence {
-	if details.GetText() == "" {
+	if details == nil {
 		return s
 	}
 	return New("details", "%s (%s)", s, details)
+}
+
+// List returns at most a number of names, and counts the others: "a, b and 3 more".
+func List(names []string, most int) *Sentence {
+	if len(names) <= most {
+		return Value(strings.Join(names, ", "))
+	}
+	return New("list-and-more", "%s and %s more", strings.Join(names[:most], ", "), len(names)-most)
+}
+
+// Value returns a text that is never translated, such as a name or the words of a person.
+func Value(text string) *Sentence {
+	if text == "" {
+		return nil
+	}
+	return argument(text)
 }

@@ -5,7 +5,7 @@ import { Diagram } from "./diagram.js";
 import { counts, cut, groupsOf, sitesOf, withAbove } from "./fabric.js";
 import { severity, worst } from "./states.js";
 import { bytes, count, span, timeOfDay } from "./format.js";
-import { said } from "./sentences.js";
+import { reasonOf, said } from "./sentences.js";
 import { t, stateName } from "./words.js";
 import { groupLink, image, loading, section, siteLink, table, versionWord } from "./parts.js";
 import { rolloutCard } from "./pages-rollouts.js";
@@ -99,7 +99,7 @@ function matrix(sites, ref) {
   return section(t("ref.matrix"), h("div", { class: "matrix" }, [...rows].sort(([a], [b]) => (a < b ? -1 : 1)).map(([group, list]) => h("div", { class: "matrix-row" }, h("span", { class: "matrix-name" }, groupLink(group)),
     h("span", { class: "cells" }, list.map((x) => {
       const say = t("ref.cell", x.site, stateName(x.state));
-      return h("a", { class: "cell", href: "#/why/" + encodeURI(x.site + "/" + ref), "aria-label": say, title: say + (x.reason ? " · " + said(x.reason) : ""), "data-key": "cell " + x.site }, glyph(x.state, 18));
+      return h("a", { class: "cell", href: "#/why/" + encodeURI(x.site + "/" + ref), "aria-label": say, title: say + (x.reason ? " · " + reasonOf(x) : ""), "data-key": "cell " + x.site }, glyph(x.state, 18));
     }))))));
 }
 

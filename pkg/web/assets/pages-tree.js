@@ -51,7 +51,7 @@ export function groupPage(live, path, go) {
       if (!g) return swap(el, h("h1", {}, path), h("p", {}, t("group.none")));
       const all = groups.filter((x) => x.group.startsWith(path + "/")), below = all.length > few ? problemsAndChildren(all) : all, frozen = frozenAt(groups, path);
       swap(el, h("div", { class: "headline" }, h("h1", {}, crumbs(path)), g.displayName ? h("code", { class: "quiet" }, path) : null, stateWord(g.state, stateName(g.state)), accepted(g.members)),
-        g.state === "unreachable" && g.answers ? h("p", { class: "sum" }, t("group.answers", g.root)) : null, g.reason ? h("p", { class: "reason" }, said(g.reason)) : null, doing(groupFix(g)),
+        g.state === "unreachable" && g.answers ? h("p", { class: "sum" }, t("group.answers", g.root)) : null, g.reason ? h("p", { class: "reason" }, reasonOf(g)) : null, doing(groupFix(g)),
         facts([
           [t(away(g) ? "group.parent.was" : "group.parent"), g.parent ? groupLink(g.parent) : t("group.hq")], [t("group.root"), g.root ? [link("/site/" + g.root, g.root), " ", h("span", { class: "quiet" }, t("group.term", count(g.term)))] : t("none")],
           [t("group.carrier"), g.carrier ? link("/site/" + g.carrier, g.carrier) : null], [t("group.revision"), count(g.revision)], [t("lag.label"), lag(g)],
@@ -63,7 +63,7 @@ export function groupPage(live, path, go) {
         section(t("group.members"), table([t("site"), t("site.state"), t("site.bytes"), t("site.rate"), t("reason")], g.members.map((m) => [
           [link("/site/" + m.site, m.site), m.site === g.root ? h("span", { class: "tag" }, t("root")) : null, m.site === g.carrier ? h("span", { class: "tag" }, t("carrier")) : null, inShadow(m) ? h("span", { class: "tag" }, t("shadow")) : null],
           [stateWord(m.state, stateName(m.state)), accepted([m])], m.bytesLeft > 0 ? bytes(m.bytesLeft) : "–", m.rate > 0 ? t("rate", bytes(m.rate)) : "–", because(m)]))),
-        below.length > 0 ? section(t("group.children"), table([t("group"), t("site.state"), t("lag.label"), t("reason")], below.map((x) => [groupLink(x.group), stateWord(x.state, stateName(x.state)), lag(x), said(x.reason) || "–"])),
+        below.length > 0 ? section(t("group.children"), table([t("group"), t("site.state"), t("lag.label"), t("reason")], below.map((x) => [groupLink(x.group), stateWord(x.state, stateName(x.state)), lag(x), reasonOf(x) || "–"])),
           all.length > below.length ? h("p", { class: "quiet" }, t("group.folded", count(all.length - below.length))) : null) : null);
     },
   };

@@ -4,7 +4,7 @@
 import { h, stateWord, swap, glyph } from "./dom.js";
 import { ago, bytes, count, groupName, short, stamp, timeOfDay } from "./format.js";
 import { causeWords } from "./causes.js";
-import { answered, fixOf, original, reasonOf, said } from "./sentences.js";
+import { answerOf, fixOf, original, reasonOf, said } from "./sentences.js";
 import { language, t, stateName } from "./words.js";
 import { groupLink, link, loading, refLink, section, versionWord, whyLink, withCommands } from "./parts.js";
 import { over, rolloutsOf } from "./steering.js";
@@ -21,7 +21,7 @@ export function whyPage(live, site, ref) {
       const told = error ? h("p", { class: "callout" }, said(error.message)) : null;
       inEnglish(english, doc);
       if (!doc) { swap(way); return swap(head, title, told || loading()); }
-      swap(head, title, told, h("p", { class: "answer" }, answered(doc.answer, causeWords(doc)?.[0])), doing(fixOf(doc)), h("p", {}, pageFor({ ...doc, group: doc.hops.at(-1)?.group }, activeRollout(live, ref))),
+      swap(head, title, told, h("p", { class: "answer" }, answerOf(doc)), doing(fixOf(doc)), h("p", {}, pageFor({ ...doc, group: doc.hops.at(-1)?.group }, activeRollout(live, ref))),
         doc.digest ? h("p", { class: "sum" }, h("code", { class: "digest" }, versionWord(doc.version), doc.digest), " ", h("span", { class: "quiet" }, t("ref.revision", count(doc.revision)))) : null,
         (doc.unpublished || []).map(unpublishedPush), doc.notes.map((n) => h("p", { class: "quiet" }, said(n))));
       swap(way, section(t("why.way"), h("ol", { class: "hops" }, doc.hops.map((x) => h("li", {}, h("div", { class: "hop" },

@@ -39,6 +39,6 @@ const zh = {
  */
 export function problemWords(p, several) {
   const reported = (p.state && p.summary) || !zh[p.cause]; // in the words of a site or a rollout
-  if (reported || language() !== "zh") return (several && causeWords(p)) || [reasonOf(p), fixOf({ ...p, mend: p.fix })];
+  if (reported || language() !== "zh") return (several && causeWords(p)) || [reasonOf(p), fixOf(p)];
   return zh[p.cause].map((text) => text.replace(/\{(\w+)\}/g, (_, name) => (name === "end" ? stamp(p.args.end) : p.args[name])));
 }

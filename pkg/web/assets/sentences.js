@@ -1,11 +1,10 @@
-// Translates what agents say. It has the Chinese texts for steps and reasons of rollouts, the state of groups and sites,
-// decisions about a ref, and events; summaries.js, fixes.js and failures.js have the others. %s is any text. A test
-// compares the lists with the sources of the agent.
+// Translates what agents say. Causes and waits come with an ID, and translations.js has their texts. Other texts are parsed:
+// those of older agents, the steps and reasons of rollouts, events, and errors. The list here and failures.js have the
+// patterns, in which %s is any text. A test compares them with the sources of the agent.
 
 import { causeWords } from "./causes.js";
 import { failures } from "./failures.js";
-import { fixes } from "./fixes.js";
-import { summaries } from "./summaries.js";
+import { translations } from "./translations.js";
 import { language, stateName } from "./words.js";
 import { inLocalZone } from "./zone.js";
 
@@ -89,7 +88,6 @@ const zh = [
   ["aborted by %s: %s", "由 {0} 终止：{1}"],
   ["aborted by %s", "由 {0} 终止"],
   ["rolled back by %s: %s", "由 {0} 回滚：{1}"],
-  ["rolled back by %s", "由 {0} 回滚"],
   ["not delivered within %s", "{0} 内未完成分发"],
   ["could not be given the release within %s", "{0} 内未能下发该版本"],
   ["content not there within %s", "{0} 内数据未传完"],
@@ -133,7 +131,6 @@ const zh = [
   ["the group was forgotten", "该分组已注销"],
   ["it shows something newer than this rollout", "其镜像比本上线单的更新"],
   ["%s is unreachable: %s", "{0} 失联：{1}"],
-  ["%s is unreachable", "{0} 失联"],
   ["no report since the root of headquarters was elected", "总部选出新的主节点之后尚未收到上报"],
   ["the group has the catalog of another history, and must accept this one first", "该分组的镜像目录与总部的历史不一致，需要先接受总部当前的镜像目录"],
   ["has not received the record yet", "尚未收到此记录"],
@@ -149,13 +146,6 @@ const zh = [
   ["%s is frozen until %s by %s: %s", "{0} 已由 {2} 冻结至 {1}：{3}"],
   ["%s budget", "{0} 个限速策略"],
   ["%s budgets", "{0} 个限速策略"],
-  ["budget %s", "限速策略 {0}"],
-  ["an override by %s", "{0} 设置的临时调速"],
-  ["the link to %s", "通往 {0} 的链路"],
-  ["all links from %s", "{0} 通往下级的所有链路"],
-  ["%s limits %s to %s", "{0} 将{1}限制为 {2}"],
-  ["%s stops %s, and no time of the week lets content pass", "{0} 暂停了{1}，且一周内没有允许传输内容的时段"],
-  ["%s stops %s, so content waits for %s", "{0} 暂停了{1}，将于 {2} 恢复传输"],
   ["waits for a budget: %s", "因限速策略等待：{0}"],
   ["%s imported %s with %s from a disk", "{0} 从磁盘导入了 {1}，共 {2}"],
   ["its rate is %s until %s, set by %s", "{2} 已将速率临时调整为 {0}，有效期至 {1}"],
@@ -183,29 +173,9 @@ const zh = [
   ["more releases or a push have followed, or it is one of more than %s that ended%s", "此后已有多次上线或新的推送，或已结束的上线单超过 {0} 个{1}"],
   ["next attempt at %s UTC", "下次重试：{0} UTC"],
   // sites and groups
-  ["the group subscribes to more repositories, and has not received all their records yet", "该分组订阅了更多仓库，尚未收到全部记录"],
-  ["next try at %s", "下次重试：{0}"],
-  ["next attempt at %s", "下次重试：{0}"],
-  ["asked again every second", "每秒重试"],
-  ["raft log: %s; written again every second", "raft 日志：{0}；每秒重试写入"],
-  ["the configuration differs from the group's settings in %s; set it to the same at all members, and restart them", "配置与分组设置不同：{0}；请在所有成员上设为相同，并重启 Agent"],
-  ["sweep: %s; next attempt at %s", "扫描：{0}；下次重试：{1}"],
-  ["the changed subscription waits for approval, because it would remove the live release %s", "订阅变更待审批，因为它会删除线上版本 {0}"],
   ["the changed subscription waits for approval, because it selects more tags, and subscribe.keep may then remove the live release %s", "订阅变更待审批，因为它选中了更多标签，subscribe.keep 可能因此删除线上版本 {0}"],
-  ["the changed subscription waits for approval, because it would remove all tags of repositories such as %s", "订阅变更待审批，因为它会删除 {0} 等仓库的全部标签"],
-  ["the changed subscription waits for approval, because it would remove %s tags, which is more than half of all", "订阅变更待审批，因为它会删除 {0} 个标签，超过总数的一半"],
-  ["deletions here that wait for approval: %s; see 'fanoutctl deletions list' and publish.deleteLimit", "本站点等待确认的删除：{0} 个；见 fanoutctl deletions list 和 publish.deleteLimit"],
-  ["the agent has just started, and reads the log of its group", "Agent 刚启动，正在读取分组的日志"],
-  ["refs to deliver: %s", "待分发的镜像：{0} 个"],
-  ["%s revision behind", "落后 {0} 次变更"],
-  ["%s revisions behind", "落后 {0} 次变更"],
   ["%s behind", "落后 {0}"],
-  ["tried again now", "正在重试"],
-  ["%s more fail", "另有 {0} 个失败"],
-  ["%s refs differ, such as %s: %s", "{0} 个镜像发生漂移，例如 {1}：{2}"],
   ["%s differ, such as %s: %s", "{0} 发生漂移，例如 {1}：{2}"],
-  ["%s differs: %s", "{0} 发生漂移：{1}"],
-  ["a push here lost a conflict that is not resolved: see 'fanoutctl conflicts'", "本站点的一个推送因冲突未被采用，尚待处理：见 fanoutctl conflicts"],
   ["%s here lost conflicts that are not resolved: see 'fanoutctl conflicts'", "本站点有 {0} 因冲突未被采用，尚待处理：见 fanoutctl conflicts"],
   ["%s pushes", "{0} 个推送"],
   ["no report yet since %s became root", "{0} 成为主节点之后尚未收到上报"],
@@ -223,29 +193,13 @@ const zh = [
   ["attached to the fallback parent %s: no parent answers", "已连接备用上级 {0}：上级无响应"],
   ["group %s has no root now", "分组 {0} 目前没有主节点"],
   ["an election is in progress", "正在选举"],
-  ["frozen %s", "已冻结 {0}"],
   // refs at sites
-  ["only this site is known to have the content, and it does not answer", "已知只有该站点有所需数据，但它无响应"],
-  ["only at %s, which does not answer", "仅 {0} 有此镜像，但它无响应"],
-  ["the site does not answer; last known: %s, %s", "站点无响应；最后已知状态：{0}，{1}"],
-  ["the site does not answer; last known: %s", "站点无响应；最后已知状态：{0}"],
-  ["the site leaves more refs as they are than it reports one by one, so it may show another image; fanoutctl why asks the site itself", "该站点保持原状的镜像过多，未逐一上报，因此实际镜像可能不同；可用 fanoutctl why 直接查询该站点"],
-  ["the site has newer records than this group; run fanoutctl where at headquarters", "站点的记录比本分组的更新；请在总部运行 fanoutctl where"],
-  ["the site has not received the last changes of the repository, so subscribe.keep may still leave this tag out", "站点尚未收到该仓库的最新变更，因此 subscribe.keep 可能仍未包含此标签"],
-  ["the site works through more refs than it reports, so this one may be delivered; fanoutctl why asks the site itself", "该站点待处理的镜像过多，未逐一上报，此镜像可能已分发；可用 fanoutctl why 直接查询该站点"],
-  ["%s refs are pending there, more than the site reports one by one, so this one may be delivered; fanoutctl why asks the site itself", "该站点有 {0} 个镜像待处理，未逐一上报，此镜像可能已分发；可用 fanoutctl why 直接查询该站点"],
-  ["the site has not reported yet", "站点尚未上报"],
-  ["the site is unreachable", "站点失联"],
-  ["the site has not received the record yet", "站点尚未收到此记录"],
   ["the rollout ended before its turn", "上线单在轮到该分组之前已结束"],
   ["%s; its content is here", "{0}；数据已就绪"],
-  ["waits for a promotion; its content is here", "等待上线；数据已就绪"],
-  ["waits for a wave of rollout %s; its content is here", "等待上线单 {0} 执行到所在批次；数据已就绪"],
   ["its group is in no wave of rollout %s; its content is here", "该分组不在上线单 {0} 的任何批次中；数据已就绪"],
   ["waits for rollout %s, which took over a part of rollout %s; its content is here", "等待上线单 {0}：它接管了上线单 {1} 的一部分；数据已就绪"],
   ["rollout %s left out its group; its content is here", "上线单 {0} 未包括该分组；数据已就绪"],
   ["rollout %s ended before it got here; its content is here", "上线单 {0} 在轮到该分组之前已结束；数据已就绪"],
-  ["the tag was set there after its deletion", "该标签在删除之后又被设置"],
   ["headquarters has %s, of refs that are not known here", "总部有 {0}，对应的镜像尚未同步到本站点"],
   ["%s more unpublished pushes", "另外 {0} 个未发布的推送"],
   ["%s more unpublished push", "另外 {0} 个未发布的推送"],
@@ -253,110 +207,38 @@ const zh = [
   ["%s has referrers of it, such as a signature, that are not published since %s: %s", "{0} 有该镜像的关联制品（如签名），自 {1} 起一直未发布：{2}"],
   ["it was deleted at %s by %s, and the deletion is not published: %s", "该标签已于 {1} 在 {0} 删除，但删除操作尚未发布：{2}"],
   ["%s shows %s since %s, which is not published: %s", "{0} 自 {2} 起为 {1}，尚未发布：{3}"],
-  ["%s can't read it since %s, so newer pushes are not known", "{0} 自 {1} 起无法读取该标签，无法确认是否有新推送"],
-  ["%s has referrers of it, such as a signature, that are not published since %s", "{0} 有该镜像的关联制品（如签名），自 {1} 起一直未发布"],
-  ["it was deleted at %s by %s, and the deletion is not published", "该标签已于 {1} 在 {0} 删除，但删除操作尚未发布"],
-  ["%s shows %s since %s, which is not published", "{0} 自 {2} 起为 {1}，尚未发布"],
   ["another push of it, at %s, lost a conflict that is not resolved: 'fanoutctl conflicts' shows both, and 'fanoutctl conflicts settle %s --keep DIGEST' resolves it", "该标签在 {0} 的另一次推送因冲突未被采用，尚待处理：可用 fanoutctl conflicts 查看，用 fanoutctl conflicts settle {1} --keep DIGEST 解决"],
   ["what to do: %s", "处理建议：{0}"],
   ["%s is not published: see publish.repositories and publish.exclude in the configuration of %s", "{0} 不发布：见 {1} 配置中的 publish.repositories 和 publish.exclude"],
-  ["it is being read", "正在读取"],
-  ["the registry has reported it, and does not show it yet", "已收到镜像仓库的通知，但还读取不到该镜像"],
-  ["a deletion waits some seconds, in case the registry is losing more than this tag", "删除会延迟几秒执行，以防镜像仓库正在批量丢失数据"],
-  ["it is being published", "正在发布"],
-  ["a push to %s is not published", "对 {0} 的推送尚未发布"],
-  ["newer pushes to %s are not known", "无法确认 {0} 是否有新推送"],
-  ["new referrers of %s are not published", "{0} 的新关联制品尚未发布"],
-  ["the deletion of %s is not published", "{0} 的删除尚未发布"],
-  ["%s more", "另有 {0} 个"],
   // the answer of why
-  ["%s is not at %s", "{0} 尚未分发到 {1}"],
   ["%s is not at %s: %s", "{0} 尚未分发到 {1}：{2}"],
-  ["%s is deleted, but still at %s", "{0} 已删除，但 {1} 上仍存在"],
   ["%s is deleted, but still at %s: %s", "{0} 已删除，但 {1} 上仍存在：{2}"],
-  ["%s is deleted, and no longer at %s", "{0} 已删除，{1} 也已同步删除"],
-  ["%s is deleted, but it is not known whether it is still at %s", "{0} 已删除，但无法确认 {1} 上是否仍存在"],
-  ["it is not known whether %s is at %s", "无法确认 {0} 是否已分发到 {1}"],
   ["it is not known whether %s is at %s: %s", "无法确认 {0} 是否已分发到 {1}：{2}"],
-  ["it is not known here whether %s is at %s: %s", "本站点无法确认 {0} 是否已分发到 {1}：{2}"],
-  ["it is not known whether %s should be at %s: %s", "无法确认 {0} 是否应分发到 {1}：{2}"],
-  ["%s is not delivered to %s: %s", "{0} 不会分发到 {1}：{2}"],
-  ["%s is a witness: it has no registry, so nothing is delivered to it", "{0} 是仲裁节点，没有镜像仓库，不接收镜像"],
   ["%s has nothing of %s that can be pulled: %s", "{0} 上没有 {1} 的可拉取内容：{2}"],
   ["Nothing is left to do", "无需处理"],
   ["But %s", "但是，{0}"],
   ["Of what is published: %s", "已发布的内容：{0}"],
-  ["%s is at %s", "{0} 已分发到 {1}"],
   ["%s is at %s, but %s", "{0} 已分发到 {1}，但{2}"],
   ["%s is at %s, and %s", "{0} 已分发到 {1}，{2}"],
-  ["%s since %s: all its content was there already", "{0}（完成于 {1}）：所需数据本地均已存在"],
-  ["%s since %s: %s came from %s", "{0}（完成于 {1}）：从 {3} 接收 {2}"],
-  ["%s, where it was pushed", "{0}（镜像即推送到该站点）"],
-  ["%s, by its last report", "{0}（以最近一次上报为准）"],
-  ["%s, by its last report at %s", "{0}（以 {1} 的上报为准）"],
-  ["%s, but that can't be checked now: %s", "{0}，但目前无法检查：{1}"],
-  ["%s is on its way to %s", "{0} 正在分发到 {1}"],
   ["%s is on its way to %s: %s", "{0} 正在分发到 {1}：{2}"],
   ["%s is on its way to %s, but %s", "{0} 正在分发到 {1}，但{2}"],
-  ["%s are left", "剩余 {0}"],
   ["%s are left, but %s", "剩余 {0}，但{1}"],
-  ["blob %s comes from %s at %s/s", "层 {0} 来自 {1}，{2}/秒"],
   ["blob %s comes from %s at %s/s, but %s", "层 {0} 来自 {1}，{2}/秒，但{3}"],
-  ["blob %s: %s", "层 {0}：{1}"],
-  ["other images are fetched first", "正在排队，先获取其他镜像"],
-  ["its content is here; older tags of its repository are put first", "数据已就绪；先写入该仓库中较早的标签"],
   ["shown without its foreign layers: %s", "已分发，但不含外部层：{0}"],
-  ["it is shown without its foreign layers, since %s", "已分发，但不含外部层，因为 {0}"],
-  ["waiting for a base for a delta", "正在等待用于生成增量的基础层"],
-  ["a delta is being made", "正在生成增量"],
-  ["it is being rebuilt from a delta", "正在根据增量重建"],
-  ["%s, requested from %s", "{0}，已向 {1} 请求"],
-  ["%s, but nothing arrives: %s", "{0}，但未收到数据：{1}"],
   ["%s is on its way to %s, but nothing arrives: %s", "{0} 正在分发到 {1}，但未收到数据：{2}"],
   ["%s is on its way to %s: %s, but nothing arrives: %s", "{0} 正在分发到 {1}：{2}，但未收到数据：{3}"],
-  ["it failed %s before: %s", "此前已失败 {0}：{1}"],
-  ["tried %s since %s", "自 {1} 起已尝试 {0}"],
   ["tried %s since %s, again in %s", "自 {1} 起已尝试 {0}，{2} 后重试"],
   ["tried %s since %s, and again now", "自 {1} 起已尝试 {0}，正在重试"],
-  ["once", "1 次"],
-  ["%s times", "{0} 次"],
-  ["it is queued there", "正在该站点排队"],
-  ["its record has not reached %s, which is unreachable since %s", "记录尚未同步到 {0}，对方自 {1} 起失联"],
-  ["it is not known whether its record has reached %s", "无法确认记录是否已同步到 {0}"],
-  ["its record is on the way to %s, which is at revision %s of %s", "记录正在同步到 {0}，其变更序号为 {1}，应为 {2}"],
-  ["%s is unreachable since %s", "{0} 自 {1} 起失联"],
-  ["%s is attached to no parent since %s", "{0} 自 {1} 起与上级断开"],
   ["%s is attached to no parent since %s: what headquarters has published since is not known here", "{0} 自 {1} 起与上级断开，尚未同步总部此后的发布"],
   ["asked at %s; %s is attached to no parent since %s: what headquarters has published since is not known here", "结果来自 {0}；{1} 自 {2} 起与上级断开，尚未同步总部此后的发布"],
   ["asked at %s, which is attached to no parent since %s: newer revisions above are not known here", "结果来自 {0}，它自 {1} 起与上级断开，尚未同步此后的变更"],
   ["asked at %s: the groups above are not in the answer; for all of the route, ask an agent of %s", "结果来自 {0}，不含上级分组；如需完整路径，请连接 {1} 的 Agent"],
   ["%s: nothing is known of the groups above; %s", "{0}：上级分组的状态未知；{1}"],
-  ["only the root of %s would know", "只能从 {0} 的主节点获取"],
-  ["the agent has just started, and a root must confirm its log first", "Agent 刚启动，需要先由主节点确认其日志"],
   ["no report yet", "尚未收到上报"],
-  ["%s does not answer", "{0} 无响应"],
-  ["%s has it and does not answer", "{0} 有所需数据，但无响应"],
-  ["%s has not reported to the new root yet", "{0} 尚未向新的主节点上报"],
-  ["%s has not received the record yet", "{0} 尚未收到此记录"],
-  ["%s has the catalog of another epoch", "{0} 沿用另一纪元的镜像目录"],
-  ["%s has the catalog of another history, so it is not known here what its sites show", "{0} 的镜像目录与总部的历史不一致，无法确认其站点上的镜像"],
-  ["the certificate of %s was revoked by %s at %s", "{0} 的证书已被 {1} 吊销，时间 {2}"],
-  ["the certificate of %s ended at %s", "{0} 的证书已于 {1} 到期"],
-  ["the image has none of the platforms that %s subscribes to (%s), so only its index is there", "该镜像没有 {0} 所订阅的平台（{1}），因此该站点只有它的索引"],
-  ["%s does not subscribe to %s", "{0} 未订阅 {1}"],
-  ["headquarters does not grant %s to %s", "总部未向 {1} 授权 {0}"],
-  ["%s keeps only the newest tags of the repository, and this is not one of them", "{0} 只保留该仓库最新的标签，此标签不在其中"],
   ["the site itself says that it %s", "站点自行上报：{0}"],
   ["shows another image than headquarters published", "镜像与总部发布的不同"],
   ["does not show the image that headquarters published", "没有总部发布的镜像"],
-  ["its registry shows %s now, which the agent is about to check", "其镜像仓库中现为 {0}，Agent 即将检查"],
-  ["its registry does not have it now, which the agent is about to check", "其镜像仓库中当前没有该镜像，Agent 即将核对"],
   // what a ref waits for
-  ["%s; its content is there", "{0}；数据已就绪"],
-  ["it waits for wave %s of rollout %s, which is %s", "等待上线单 {1} 的批次 {0}，上线单状态：{2}"],
-  ["wave %s is %s", "批次 {0} 的状态为{1}"],
-  ["the window %s is closed", "当前不在变更窗口 {0} 内"],
-  ["the window %s is closed until %s", "变更窗口 {0} 将于 {1} 开启"],
   ["it waits for a wave of rollout %s; its content is there", "等待上线单 {0} 执行到所在批次；数据已就绪"],
   ["its group is in no wave of rollout %s; its content is there", "该分组不在上线单 {0} 的任何批次中；数据已就绪"],
   ["it waits for rollout %s, which took over a part of rollout %s, and is %s; its content is there", "等待上线单 {0}（{2}）：它接管了上线单 {1} 的一部分；数据已就绪"],
@@ -366,27 +248,13 @@ const zh = [
   ["rollout %s, which is %s, ended before it got there; its content is there", "上线单 {0}（{1}）在轮到该分组之前已结束；数据已就绪"],
   ["it has not been promoted yet; its content is there", "尚未上线；数据已就绪"],
   ["it has not been promoted yet, or it was rolled back; its content is there", "尚未上线，或已被回滚；数据已就绪"],
-  ["its newest image was %s", "其最新的镜像：{0}"],
   ["its newest image was rolled back by %s at %s", "最新镜像已由 {0} 于 {1} 回滚"],
   ["its newest image was refused by a gate of wave %s", "最新镜像未通过批次 {0} 的卡点"],
   ["frozen in %s until %s", "{0} 已冻结至 {1}"],
   ["frozen in %s by %s until %s", "{0} 已由 {1} 冻结至 {2}"],
-  ["its tag is frozen %s", "其标签已冻结：{0}"],
   ["its tag is frozen in %s until %s", "其标签在 {0} 已冻结，至 {1}"],
   ["its tag is frozen in %s by %s until %s", "其标签在 {0} 已由 {1} 冻结，至 {2}"],
-  ["%s; the site keeps an image that was %s", "{0}；该站点仍保留的镜像：{1}"],
   ["%s; the site keeps an image that was rolled back by %s at %s", "{0}；该站点仍保留已由 {1} 于 {2} 回滚的镜像"],
-  ["its tag changes together with other refs of the rollout, which are not ready there", "需要与同一上线单的其他镜像同时生效，而这些镜像在该站点尚未就绪"],
-  ["its tag moves after that of %s", "待 {0} 的标签变更后，其标签才变更"],
-  ["its tag moves after the other records of its rollout have arrived", "待同一上线单的其他记录到齐后，其标签才变更"],
-  ["its tag moves after the content of %s has arrived, which a later rollout changed", "待 {0} 的内容到齐后，其标签才变更；后来的上线单改动了它"],
-  ["it was %s while a rollout changes it", "上线过程中发生了改动：{0}"],
-  ["%s delivers to the storage that this site shares with it", "{0} 正在向与此站点共用的存储分发"],
-  ["%s passes on nothing new that headquarters signed", "{0} 没有转发总部签名的任何新内容"],
-  ["it is a witness: it has no registry", "该站点是仲裁节点，没有镜像仓库"],
-  ["it disappeared from that registry with many others, and the deletion waits for approval", "该镜像仓库中有大量标签同时消失，删除操作等待确认"],
-  ["headquarters has deleted the tag, so only the sites that have the image keep it", "总部已删除该标签，因此只有已有该镜像的站点会保留它"],
-  ["that registry has deleted the tag, and other sites still get the image", "该镜像仓库已删除此标签，其他站点仍会获得该镜像"],
   ["it is pinned", "摘要已固定"],
   ["it is pinned until %s", "摘要已固定，有效期至 {0}"],
   ["pinned as revision %s, by %s", "已由 {1} 固定，变更序号 {0}"],
@@ -395,36 +263,19 @@ const zh = [
   ["it has expired", "已过期"],
   ["%s that the registries of headquarters have deleted", "总部的镜像仓库已删除：{0}"],
   ["%s that no site has any more", "已没有任何站点持有：{0}"],
-  ["it was deleted in that registry, and by publish.deletes such a deletion is not published", "它在该镜像仓库中被删除，而按 publish.deletes 的设置，这种删除不发布"],
   ["the tag was %s there, and drift is set to report", "此标签在该站点被{0}，而 drift 设为 report"],
   ["deleted with its image; both are held", "已随其镜像一起删除；两者均被保留"],
-  ["the signature was deleted with its image, and comes back with it", "该签名已随其镜像一起删除，并会随镜像一起恢复"],
-  ["the tag was changed there, and drift is set to accept", "此标签在该站点被改动，而 drift 设为 accept"],
   ["changed", "改动"],
   ["deleted", "删除"],
-  ["the site is in shadow mode; otherwise it %s: %s", "该站点处于影子模式；否则它{0}：{1}"],
   ["its sites are in shadow mode: fanout changes no tags there", "其站点处于影子模式：fanout 不改动这些站点的标签"],
   ["does not know yet that fanout took over %s", "尚未得知 fanout 已接管 {0}"],
-  ["%s shows an image that is not published", "{0} 有一个尚未发布的镜像"],
   ["another image", "另一个镜像"],
-  ["the tag shows another image", "该标签指向另一个镜像"],
-  ["the registry is being compared with the catalog", "正在将镜像仓库与镜像目录进行比对"],
   ["one of many, see 'fanoutctl why'", "众多镜像之一，详见 'fanoutctl why'"],
-  ["it stays as it is, also after the shadow mode: %s", "影子模式结束后它也保持不变：{0}"],
-  ["would deliver %s", "会分发 {0}"],
-  ["would delete the tag", "会删除该标签"],
-  ["would leave the tag as it is", "会保留该标签"],
   ["it shows another image", "该站点上是另一个镜像"],
   ["it is missing there", "该站点缺少此镜像"],
   ["the tag is missing here", "本站点缺少该标签"],
-  ["only the content for now", "目前只预热数据"],
-  ["the tag waits for a promotion", "标签等待上线"],
-  ["the tag waits for its wave of rollout %s", "标签等待上线单 {0} 执行到所在批次"],
-  ["the tag is frozen %s", "标签已冻结：{0}"],
   ["the tag is frozen in %s until %s", "标签在 {0} 已冻结，至 {1}"],
   ["the tag is frozen in %s by %s until %s", "标签在 {0} 已由 {1} 冻结，至 {2}"],
-  ["its content is here; its tag moves together with %s, whose content is not here yet", "数据已就绪；其标签与 {0} 一起变更，而后者的内容尚未到齐"],
-  ["put back: another ref that moves together with it failed", "已恢复原状：与它一起变更的另一个镜像失败"],
   // registries whose newer pushes are not known
   ["newer pushes to %s are not known: %s", "无法确认 {0} 是否有新推送：{1}"],
   ["the registry of %s shows %s now, which is not published yet", "{0} 的镜像仓库中现为 {1}，尚未发布"],
@@ -436,11 +287,6 @@ const zh = [
   // decisions about a ref
   ["the registry was not checked", "尚未检查镜像仓库"],
   ["the catalog here is older than the content of this site", "本地的镜像目录落后于该站点的实际内容"],
-  ["subscribe.tags of %s does not select the tag %s", "{0} 的 subscribe.tags 未选中标签 {1}"],
-  ["change subscribe.tags in the Group document for %s, or, if the configuration of its agents sets it, change that and restart them", "请在 {0} 的 Group 文档中修改 subscribe.tags；若其 Agent 的配置文件设置了该项，则修改配置文件并重启 Agent"],
-  ["%s does not keep the image that this tag signs", "{0} 不保留此标签所签名的镜像"],
-  ["pin the image, or change subscribe.keep or subscribe.tags of %s", "请固定该镜像，或修改 {0} 的 subscribe.keep 或 subscribe.tags"],
-  ["subscribe.tags is set, but the agent of %s is too old for it, so the group may get all tags; upgrade that agent", "已设置 subscribe.tags，但 {0} 的 Agent 版本过旧，该分组可能收到所有标签；请升级该 Agent"],
   ["subscribe.tags does not select it", "subscribe.tags 未选中此标签"],
   ["newer tags are kept", "只保留更新的标签"],
   ["nothing has replaced it here", "本站点还没有可替代它的镜像"],
@@ -450,7 +296,6 @@ const zh = [
   ["the registry was wiped or restored", "镜像仓库曾被清空或恢复"],
   ["neither here nor in the catalog", "本站点和镜像目录中都没有"],
   ["not in the catalog", "镜像目录中没有"],
-  ["pushed here", "在本站点推送"],
   ["as the catalog says", "与镜像目录一致"],
   ["the registry was wiped or restored, so its tags are not published", "镜像仓库曾被清空或恢复，因此不发布其标签"],
   ["the repository is not published", "该仓库不在发布范围内"],
@@ -461,33 +306,10 @@ const zh = [
   ["set here after its deletion at headquarters", "在总部删除之后又在本站点设置"],
   ["pushed here after its deletion", "删除之后又在本站点推送"],
   ["pushed here, deleted elsewhere", "在本站点推送，在其他站点删除"],
-  ["%s is purged, but still at %s: %s", "{0} 已被清除，但仍在 {1}：{2}"],
-  ["the site has not reported the purge yet", "该站点尚未上报此次清除"],
-  ["%s is purged, and nothing of it is left at %s", "{0} 已被清除，{1} 上没有任何残留"],
-  ["%s is purged and can't be pulled, but its layers are still at %s", "{0} 已被清除且无法拉取，但它的层仍在 {1}"],
-  ["run the garbage collection of that registry; the embedded registry does so by itself", "运行该镜像仓库的垃圾回收；内置镜像仓库会自动运行"],
-  ["purge what has the image, too: %s", "同时清除仍使用该镜像的以下内容：{0}"],
-  ["a purged image is still here: %s", "已清除的镜像仍在本站点：{0}"],
-  ["delete these tags in the site's registry, or purge them if they are published", "在该站点的镜像仓库中删除这些标签；如果它们已发布，则清除它们"],
-  ["the image or a part of it stays, since these have it, too: %s", "镜像或其一部分仍然保留，因为以下镜像也包含它：{0}"],
-  ["purge each of them, or delete it in the site's registry if it was never published: fanoutctl unpublish %s --purge", "逐一清除它们；从未发布的则在该站点的镜像仓库中删除：fanoutctl unpublish {0} --purge"],
-  ["the image is deleted, except for the manifests that these have, too: %s", "镜像已删除，但以下镜像也包含的清单仍然保留：{0}"],
-  ["if those manifests must go too, purge each of them: fanoutctl unpublish %s --purge", "如果这些清单也必须删除，请逐一清除这些镜像：fanoutctl unpublish {0} --purge"],
-  ["the image or a part of it stays, since an index without a tag names it", "镜像或其一部分仍然保留，因为一个没有标签的索引指向了它"],
-  ["delete the artifacts without a tag of %s in the site's registry", "在该站点的镜像仓库中删除 {0} 中没有标签的制品"],
-  ["the registry still serves a manifest that it has deleted", "镜像仓库仍在提供它已删除的清单"],
-  ["clear the cache of the registry, or of a proxy in front of it", "清除镜像仓库或其前端反向代理的缓存"],
-  ["the image stays, since other tags in that registry need it: %s", "镜像仍然保留，因为该镜像仓库中的其他标签需要它：{0}"],
-  ["the image stays, since the agent there, or one above it, is too old to purge", "镜像仍然保留，因为该站点或其上级的 Agent 版本过旧，不支持清除"],
-  ["upgrade the agent of %s, and those above it", "升级 {0} 的 Agent 及其上级的 Agent"],
-  ["the image is deleted; its layers stay until the registry's garbage collection", "镜像已删除；其层将保留到镜像仓库执行垃圾回收"],
-  ["the image stays, since another tag or a pin has it", "镜像仍然保留，因为另一个标签或固定的摘要使用它"],
-  ["the tag is deleted, and the image is not removed yet", "标签已删除，镜像尚未移除"],
   ["%s was purged, but stays as long as this tag has it; to remove it, run: fanoutctl unpublish %s --purge", "{0} 已被清除，但只要此标签仍使用它就会保留；要移除它，请运行：fanoutctl unpublish {1} --purge"],
   ["an earlier image of it was purged; to see each site, run: fanoutctl where %s", "它之前的一个镜像已被清除；要查看各站点的情况，请运行：fanoutctl where {0}"],
   ["what this site delivered before is not known", "无法确认该站点此前分发过哪些镜像"],
   ["changed here and at headquarters", "本站点和总部都有改动"],
-  ["deleted here", "在本站点删除"],
   ["changed here", "在本站点改动"],
   ["%s: repaired", "{0}：已修复"],
   ["%s: accepted", "{0}：已接受"],
@@ -504,7 +326,12 @@ const zh = [
   ["pushed here later than elsewhere", "在本站点推送晚于其他站点"],
   ["pushed elsewhere later than here", "在其他站点推送晚于本站点"],
   ["%s; this site showed %s", "{0}；此站点当时为 {1}"],
-  ["%s; it is published when the rollout has ended: %s", "{0}；将在上线单结束后发布：{1}"],
+  // fixes of older agents
+  ["projects %s and %s more", "项目 {0}，以及另外 {1} 个"],
+  ["repositories %s and %s more", "仓库 {0}，以及另外 {1} 个"],
+  ["run fanoutctl verify --deep --repair", "运行 fanoutctl verify --deep --repair"],
+  ["synchronise the clock of %s with NTP", "用 NTP 同步 {0} 的时钟"],
+  ["raise subscribe.keep in the Group document for %s, or, if the configuration of its agents sets it, change that and restart them", "在 {0} 的 Group 文档中提高 subscribe.keep；若其 Agent 的配置文件设置了该项，则修改配置文件并重启 Agent"],
   // events
   ["%s of %s does not respond any more", "{1} 的 {0} 已无响应"],
   ["%s of %s responds again", "{1} 的 {0} 恢复响应"],
@@ -581,7 +408,8 @@ const zh = [
 // for all other words. In some places of a sentence stands another one; any tells which. In all others stands a name or a
 // number.
 function listed() {
-  const all = [...zh, ...summaries, ...fixes, ...failures].map(([en, own]) => {
+  const withID = Object.values(translations).filter(([, en]) => en).map(([own, en]) => [en, own]);
+  const all = [...zh, ...withID, ...failures].map(([en, own]) => {
     const parts = en.split("%s");
     const any = parts.slice(1).map((after, i) => /([:;] |, (but|and) |^, )$/.test(parts[i]) || (i === 0 && parts[0] === "" && /^[:;,]/.test(after)));
     return { own, parts, any, words: parts.join("").length, first: firstWord(parts[0]) };
@@ -616,24 +444,55 @@ let told; // how many texts tell has translated for said; a text with more parts
 export function said(text, instead) {
   if (!text) return text;
   if (language() !== "zh") return inLocalZone(text);
+  return inLocalZone(quoted(parsed(text), instead));
+}
+
+// parsed translates a text that has no ID.
+function parsed(text) {
   told = 0;
   const found = tell(text);
   if (kept.size > mostKept || told > mostTold) { // parts of a text that was given up may mean something in another one
     kept.clear();
     kept.set(text, found);
   }
-  return inLocalZone(quoted(found.own, instead));
+  return found.own;
 }
 
-// answered is said for an answer, which has one or more sentences.
-export function answered(text, instead) {
+// byID returns the translation of a sentence of a document. It returns undefined if the page is in English, if there is no
+// sentence, or if a newer agent has sent an ID that is not known here.
+function byID(sentence) {
+  const own = sentence && language() === "zh" ? filled(sentence) : undefined;
+  return own && inLocalZone(quoted(own));
+}
+
+function filled(sentence) {
+  if (typeof sentence === "string") return sentence; // a name, a number, or the words of a person
+  const args = (sentence.args || []).map(filled);
+  if (args.includes(undefined)) return undefined;
+  if (sentence.id === "quote") return parsed(args[0] ?? "");
+  if (sentence.id === "state") return stateName(args[0]);
+  return translations[sentence.id]?.[0]?.replace(/\{(\d)\}/g, (_, i) => args[i] ?? "");
+}
+
+// answerOf returns the answer of why, which has one or more sentences.
+export function answerOf(doc) {
+  const text = doc.answer, instead = causeWords(doc)?.[0], own = byID(doc.sentences?.answer);
+  if (own) return own;
   if (language() !== "zh" || !text.endsWith(".")) return said(text, instead);
   return text.slice(0, -1).split(/\. (?=But |Of what |Nothing )/).map((x) => said(x, instead)).join("。") + "。";
 }
 
-// reasonOf says what is wrong with a site or a ref, and fixOf what to do about it.
-export const reasonOf = (x) => said(x.summary || x.reason, causeWords(x)?.[0]);
-export const fixOf = (x) => said(x.mend, causeWords(x)?.[1]);
+// reasonOf says what is wrong with a group, a site, a ref or a problem.
+export function reasonOf(x) {
+  const key = x.summary ? "summary" : "reason";
+  return byID(x.sentences?.[key]) ?? said(x[key], causeWords(x)?.[0]);
+}
+
+// fixOf says what to do about it.
+export function fixOf(x) {
+  const key = x.fix ? "fix" : "mend";
+  return byID(x.sentences?.[key]) ?? said(x[key], causeWords(x)?.[1]);
+}
 
 // original is the text that a translation is from, for its title: people search for it, and send it to others.
 export const original = (text) => (language() === "zh" && text ? text : undefined);

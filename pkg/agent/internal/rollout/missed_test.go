@@ -10,11 +10,12 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-func promoteAgain() causes.Advice { return causes.Advice{Text: "AGAIN", Promotes: true} }
+func promoteAgain() causes.Advice { return causes.Advice{Fix: sentence.Value("AGAIN"), Promotes: true} }
 
 // TestMissed: a group that will not get the newest release of a record learns why, and how it gets one. Nobody is told to
 // promote an image that a gate refused, or to roll back what is final.

@@ -395,7 +395,7 @@ func (o *observer) site(
 			p.GetReason())
 	case v.State == states.Failed && failures >= failedAttempts && causes.Exact(p.GetTrouble()) == "quota":
 		// Harbor's own words are longer than a reason may be, and do not name the quota.
-		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, causes.Reason(p))
+		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, causes.Reason(p).GetText())
 	case v.State == states.Failed && failures >= failedAttempts:
 		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, p.GetReason())
 	}
@@ -420,7 +420,7 @@ func (o *observer) Frozen(r *catalogv1.Rollout, group string) string {
 		}
 		rec, _ := o.snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
 		if f, until := catalog.FrozenBy(freezes, rec, o.now); f != nil {
-			return causes.DescribeFreeze(f, until)
+			return causes.DescribeFreeze(f, until).GetText()
 		}
 	}
 	return ""

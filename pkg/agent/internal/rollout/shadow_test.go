@@ -9,6 +9,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -27,7 +28,7 @@ func (f *fakeFabric) shadow(site, state string, p *treev1.PendingRef) {
 
 // differs is what a site in shadow mode reports of a tag that it would change.
 func differs() *treev1.PendingRef {
-	return &treev1.PendingRef{State: "accepted", Digest: digestOld, Trouble: causes.Shadow("would deliver it", "it is missing there")}
+	return &treev1.PendingRef{State: "accepted", Digest: digestOld, Trouble: causes.Shadow(sentence.Quote("would deliver it"), "it is missing there")}
 }
 
 // TestShadow_Skipped: a group that gets no tags, since its site is in shadow mode, does not count as one that has the

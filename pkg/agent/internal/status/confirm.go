@@ -9,6 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -52,23 +53,27 @@ func Confirm(s *adminv1.SiteRef, record *catalogv1.Record, r trust.Receipt, own 
 	}
 	s.Digest, s.Confirmed, s.Trouble = shown, r.Asked, nil
 	set := func(state states.Ref, t *treev1.Trouble) {
-		s.State, s.Reason, s.Trouble = string(state), t.GetSummary(), t
+		s.State = string(state)
+		SetProblem(s, t)
 	}
 	rec := catalog.Project(record, s.GetGroup())
 	fanouts := shown == rec.GetTarget().GetDigest() || slices.Contains(rec.GetHistory(), shown)
 	switch {
 	case catalog.Purges(record, shown):
-		s.State, s.Purge, s.Reason = string(states.Waiting), view.PurgeWaits, DescribeChange(shown)
+		s.State, s.Purge = string(states.Waiting), view.PurgeWaits
+		SetReason(s, DescribeChange(shown))
 	case want == "" && (!fanouts || grouppath.Parent(s.GetGroup()) == ""):
-		s.Reason = "the tag was set there after its deletion" // which is carried out
+		SetReason(s, sentence.New("set-after-deletion", "the tag was set there after its deletion")) // which is carried out
 	case catalog.Optional(rec):
-		if set(states.Expired, causes.Expired(catalog.RefOf(record), true)); catalog.Tombstone(record) {
-			s.Trouble.Mend = "" // there is nothing to undo
+		set(states.Expired, causes.Expired(catalog.RefOf(record), true))
+		if catalog.Tombstone(record) {
+			s.Trouble.Mend, s.Trouble.MendSentence = "", nil // there is nothing to undo
 		}
 	case r.Accepted:
 		set(states.Accepted, causes.DifferenceAccepted())
 	case r.Digest == want:
-		s.State, s.Reason = string(states.Waiting), DescribeChange(shown)
+		s.State = string(states.Waiting)
+		SetReason(s, DescribeChange(shown))
 	case r.Revision < record.GetRevision():
 		set(states.Waiting, otherImage(s, own))
 	default:
@@ -78,22 +83,22 @@ func Confirm(s *adminv1.SiteRef, record *catalogv1.Record, r trust.Receipt, own 
 
 // otherImage is the problem of a site that took another image for the one that headquarters published, or none.
 func otherImage(s *adminv1.SiteRef, own string) *treev1.Trouble {
-	what := "shows another image than headquarters published"
+	what := sentence.New("other-image", "the site itself says that it shows another image than headquarters published")
 	if s.GetDigest() == "" {
-		what = "does not show the image that headquarters published"
+		what = sentence.New("no-image", "the site itself says that it does not show the image that headquarters published")
 	}
-	fix := "run fanoutctl doctor at " + s.GetSite()
+	fix := sentence.New("fix-run-doctor", "run fanoutctl doctor at %s", s.GetSite())
 	if s.GetGroup() != own {
-		fix = "check the agents of " + grouppath.Parent(s.GetGroup()) + ": they, or a group above them, pass on other records than " +
-			"headquarters published; signed records prevent that"
+		fix = sentence.New("fix-other-image", "check the agents of %s: they, or a group above them, pass on other records "+
+			"than headquarters published; signed records prevent that", grouppath.Parent(s.GetGroup()))
 	}
-	return causes.New(causes.CauseOtherImage, "the site itself says that it "+what, fix)
+	return causes.New(causes.CauseOtherImage, what, fix)
 }
 
 // DescribeChange describes what a registry shows that its agent has not processed yet.
-func DescribeChange(digest string) string {
+func DescribeChange(digest string) *sentence.Sentence {
 	if digest == "" {
-		return "its registry does not have it now, which the agent is about to check"
+		return sentence.New("lost-just-now", "its registry does not have it now, which the agent is about to check")
 	}
-	return "its registry shows " + digest + " now, which the agent is about to check"
+	return sentence.New("changed-just-now", "its registry shows %s now, which the agent is about to check", digest)
 }

@@ -2,8 +2,6 @@ package status
 
 import (
 	"cmp"
-	"fmt"
-	"strings"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -11,6 +9,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -24,61 +23,84 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 		FillReported(s, v.Pending)
 	}
 	s.State, s.Digest = string(v.State), v.Digest
-	explain := func(t *treev1.Trouble) { s.Reason, s.Trouble = t.GetSummary(), t }
 	switch v.Cause {
 	case None:
-		s.Reason = v.heldReason()
+		SetReason(s, v.heldReason())
 	case NotSelected:
-		s.Reason = "subscribe.tags of " + h.GetGroup() + " does not select the tag " + v.record.GetTag()
+		SetReason(s, causes.NotSelected(h.GetGroup(), v.record.GetTag()))
 	case Cloned:
-		explain(causes.Cloned(h.GetReason()))
+		SetProblem(s, causes.Cloned(h.GetReason()))
 	case OtherHistory:
-		explain(causes.OtherHistory(h.GetGroup()))
+		SetProblem(s, causes.OtherHistory(h.GetGroup()))
 	case Deleted:
-		explain(causes.Expired(catalog.RefOf(v.record), catalog.Expired(v.record)))
+		SetProblem(s, causes.Expired(catalog.RefOf(v.record), catalog.Expired(v.record)))
 	case NewerRecords:
-		s.Reason = "the site has newer records than this group; run fanoutctl where at headquarters"
+		SetReason(s, sentence.New("newer-records",
+			"the site has newer records than this group; run fanoutctl where at headquarters"))
 	case NoReport:
-		s.Reason = cmp.Or(h.GetReason(), "the site has not reported yet")
+		SetReason(s, cmp.Or(causes.ReasonField(h), sentence.New("site-not-reported", "the site has not reported yet")))
 	case Silent:
-		if p := v.Pending; p != nil {
-			s.Reason = strings.TrimSuffix("the site does not answer; last known: "+p.GetState()+", "+causes.Reason(p), ", ")
+		if v.Pending != nil {
+			SetReason(s, lastKnown(v.Pending))
 			s.NextAttempt = nil
 		} else {
-			s.Reason, s.Since = "the site is unreachable", later(h.GetLastContact(), published)
+			SetReason(s, sentence.New("site-unreachable", "the site is unreachable"))
+			s.Since = later(h.GetLastContact(), published)
 		}
 	case NotReceived:
-		s.Reason, s.Since = "the site has not received the record yet", published
-		if states.OfSite(h) == states.Degraded && h.GetReason() != "" {
-			s.Reason += "; " + h.GetReason()
+		reason := sentence.New("site-lacks-record", "the site has not received the record yet")
+		if states.OfSite(h) == states.Degraded {
+			reason = sentence.Join(reason, causes.ReasonField(h))
 		}
-	case Backlog:
+		SetReason(s, reason)
 		s.Since = published
-		s.Reason = fmt.Sprintf("%d refs are pending there, more than the site reports one by one, so this one may be delivered; "+
-			"fanoutctl why asks the site itself", h.GetPendingTotal())
+	case Backlog:
+		SetReason(s, sentence.New("backlog-unlisted", "%s refs are pending there, more than the site reports one by one, "+
+			"so this one may be delivered; fanoutctl why asks the site itself", h.GetPendingTotal()))
+		s.Since = published
 	case LeftUnlisted:
-		s.Reason = "the site leaves more refs as they are than it reports one by one, so it may show another image; " +
-			"fanoutctl why asks the site itself"
+		SetReason(s, sentence.New("left-unlisted", "the site leaves more refs as they are than it reports one by one, "+
+			"so it may show another image; fanoutctl why asks the site itself"))
 	case KeepUnsure:
-		s.Reason = "the site has not received the last changes of the repository, so subscribe.keep may still leave this tag out"
+		SetReason(s, sentence.New("keep-unsure", "the site has not received the last changes of the repository, "+
+			"so subscribe.keep may still leave this tag out"))
 	case NotSubscribed, NotKept, Listed, Unread:
 	}
 	return s
 }
 
+// SetReason sets why a ref has its state at a site.
+func SetReason(s *adminv1.SiteRef, reason *sentence.Sentence) {
+	s.Reason, s.ReasonSentence = sentence.Fields(reason)
+}
+
+// SetProblem sets the problem of a ref at a site, and makes its summary the reason. t may be nil.
+func SetProblem(s *adminv1.SiteRef, t *treev1.Trouble) {
+	s.Reason, s.ReasonSentence, s.Trouble = t.GetSummary(), nil, t
+}
+
+// lastKnown returns the reason of a ref that was pending when its site fell silent.
+func lastKnown(p *treev1.PendingRef) *sentence.Sentence {
+	state := sentence.State(p.GetState())
+	if reason := causes.Reason(p); reason != nil {
+		return sentence.New("last-known-because", "the site does not answer; last known: %s, %s", state, reason)
+	}
+	return sentence.New("last-known", "the site does not answer; last known: %s", state)
+}
+
 // FillReported sets what a site has reported of a ref. Alone, it describes a push that has no record yet.
 func FillReported(s *adminv1.SiteRef, p *treev1.PendingRef) {
-	s.State, s.Digest, s.Reason, s.Since = p.GetState(), p.GetDigest(), p.GetReason(), p.GetSince()
+	s.State, s.Digest, s.Since = p.GetState(), p.GetDigest(), p.GetSince()
 	s.BytesLeft, s.NextAttempt, s.Attempts = p.GetBytesLeft(), p.GetNextAttempt(), p.GetAttempts()
 	s.Trouble = CorrectReported(s.GetSite(), p.GetReason(), p.GetTrouble())
+	reason := causes.ReasonField(p)
 	if causes.IsShadow(p.GetTrouble()) && p.GetTrouble().GetSummary() == "" { // one of many, without its texts
-		if s.Reason = "would deliver " + s.GetWant(); s.GetWant() == "" {
-			s.Reason = "would delete the tag"
-		}
+		reason = causes.Would(s.GetWant())
 	}
 	if p.GetDigestUnknown() {
-		s.Reason += "; the tag shows another image"
+		reason = sentence.Join(reason, sentence.New("shows-another-image", "the tag shows another image"))
 	}
+	SetReason(s, reason)
 	if p.GetUnread() {
 		s.State = string(states.Unknown)
 	}
@@ -97,7 +119,7 @@ func CorrectReported(site, reason string, t *treev1.Trouble) *treev1.Trouble {
 		return t
 	}
 	older.Site = cmp.Or(older.Site, site)
-	return causes.New(causes.CauseOlder, older.Error(), "upgrade the agent of "+older.Site)
+	return causes.New(causes.CauseOlder, sentence.Quote(older.Error()), causes.Upgrade(older.Site))
 }
 
 // later returns the later of two times: a site can't have waited for a record before it was published.

@@ -9,6 +9,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -21,8 +22,9 @@ func AddPurge(s *adminv1.SiteRef, h *treev1.SiteHealth, rec *catalogv1.Record) {
 		return
 	}
 	report, revision, deleted := h.GetPurges(), rec.GetRevision(), states.Of(s) == states.Delivered
-	set := func(state states.Ref, purge, reason string, t *treev1.Trouble) {
-		s.State, s.Purge, s.Reason, s.Trouble = string(state), purge, reason, t
+	set := func(state states.Ref, purge string, reason *sentence.Sentence, t *treev1.Trouble) {
+		s.State, s.Purge, s.Trouble = string(state), purge, t
+		SetReason(s, reason)
 	}
 	open := new(treev1.OpenPurge)
 	if i := slices.IndexFunc(report.GetOpen(), func(p *treev1.OpenPurge) bool { return p.GetRevision() == revision }); i >= 0 {
@@ -32,20 +34,23 @@ func AddPurge(s *adminv1.SiteRef, h *treev1.SiteHealth, rec *catalogv1.Record) {
 	case slices.Contains(report.GetDone(), revision) && deleted:
 		s.Purge = view.Purged
 	case state == view.PurgeAwaitsGC && deleted:
-		set(states.Delivered, state, "the image is deleted; its layers stay until the registry's garbage collection", nil)
+		set(states.Delivered, state,
+			sentence.New("purge-awaits-gc", "the image is deleted; its layers stay until the registry's garbage collection"), nil)
 	case state == view.PurgeKept:
-		set(states.Accepted, state, cmp.Or(t.GetSummary(), "the image stays, since another tag or a pin has it"), t)
+		kept := sentence.New("purge-kept", "the image stays, since another tag or a pin has it")
+		set(states.Accepted, state, cmp.Or(causes.Summary(t), kept), t)
 	case states.OfSite(h).Silent() && !deleted:
 		s.Purge = view.PurgeWaits
 	case state == view.PurgeRefused:
-		set(states.Failed, state, t.GetSummary(), t)
+		set(states.Failed, state, causes.Summary(t), t)
 	case report == nil && h.GetRevision() >= revision, deleted && state == "" && report.GetRevision() >= revision:
 		t = causes.PurgeUnknown(h.GetSite())
-		set(states.Accepted, view.PurgeTooOld, t.GetSummary(), t)
+		set(states.Accepted, view.PurgeTooOld, causes.Summary(t), t)
 	case t != nil:
-		set(states.Waiting, view.PurgeWaits, t.GetSummary(), t)
+		set(states.Waiting, view.PurgeWaits, causes.Summary(t), t)
 	case deleted:
-		set(states.Waiting, view.PurgeWaits, "the tag is deleted, and the image is not removed yet", nil)
+		set(states.Waiting, view.PurgeWaits,
+			sentence.New("purge-waits", "the tag is deleted, and the image is not removed yet"), nil)
 	default:
 		s.Purge = view.PurgeWaits
 	}

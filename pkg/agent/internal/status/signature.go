@@ -2,7 +2,6 @@ package status
 
 import (
 	"cmp"
-	"fmt"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -21,11 +20,11 @@ func withoutSignature(image, signature Verdict) *treev1.PendingRef {
 		return nil
 	}
 	s := signature.SiteRef()
-	text := fmt.Sprintf("its signature %s is missing: %s", signature.record.GetTag(),
-		cmp.Or(s.GetTrouble().GetSummary(), s.GetReason(), "it is queued there"))
+	reason := causes.SignatureMissing(signature.record.GetTag(),
+		cmp.Or(causes.Summary(s.GetTrouble()), causes.ReasonField(s), causes.Queued()))
 	return &treev1.PendingRef{
-		State: s.GetState(), Revision: image.record.GetRevision(), Digest: image.Digest, Reason: text, Since: s.GetSince(),
+		State: s.GetState(), Revision: image.record.GetRevision(), Digest: image.Digest, Reason: reason.GetText(), Since: s.GetSince(),
 		BytesLeft: s.GetBytesLeft(), Attempts: s.GetAttempts(), NextAttempt: s.GetNextAttempt(),
-		Trouble: causes.New(causes.Exact(s.GetTrouble()), text, s.GetTrouble().GetMend()),
+		Trouble: causes.New(causes.Exact(s.GetTrouble()), reason, causes.Fix(s.GetTrouble())),
 	}
 }

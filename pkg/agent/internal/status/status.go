@@ -12,6 +12,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -143,7 +144,7 @@ func Of(record *catalogv1.Record, g Group, r Report) Verdict {
 	case g.KeptSince != nil && !g.KeptSince(Followed(h)):
 		return maybe(states.Unknown, KeepUnsure)
 	}
-	if v.Digest = v.Want; v.heldReason() != "" {
+	if v.Digest = v.Want; v.heldReason() != nil {
 		return is(states.Held, None)
 	}
 	return is(states.Delivered, None)
@@ -180,8 +181,8 @@ func includes(s *catalogv1.Scope, repository string) bool {
 	return s == nil || catalog.MatchScope(s, repository)
 }
 
-// heldReason returns why the site's group does not show the newest release yet; empty: it does.
-func (v Verdict) heldReason() string {
+// heldReason returns why the site's group does not show the newest release yet; nil: it does.
+func (v Verdict) heldReason() *sentence.Sentence {
 	return desired.HeldReason(v.record, catalog.Project(v.record, v.site.GetGroup()))
 }
 

@@ -250,8 +250,10 @@ func withShortTexts(m proto.Message) proto.Message {
 	switch m := m.(type) {
 	case *treev1.PendingRef:
 		trouble, texts = m.GetTrouble(), append(texts, &m.Reason)
+		m.ReasonSentence = nil
 	case *treev1.SiteHealth:
 		trouble, texts = m.GetTrouble(), append(texts, &m.Reason, &m.WebhookRefusal)
+		m.ReasonSentence = nil
 		m.RegistryNames, m.Platforms, m.SharesRegistryWith, m.Down = nil, nil, nil, nil // only displayed
 		if len(m.Faults) > 0 {
 			m.Faults = m.Faults[:1]
@@ -262,7 +264,7 @@ func withShortTexts(m proto.Message) proto.Message {
 		m.Parents, m.FallbackParents = nil, nil // likewise
 	}
 	if trouble != nil {
-		trouble.Message, trouble.Error = "", ""
+		trouble.Message, trouble.Error, trouble.SummarySentence, trouble.MendSentence = "", "", nil, nil
 		texts = append(texts, &trouble.Summary, &trouble.Mend)
 	}
 	for _, text := range texts {

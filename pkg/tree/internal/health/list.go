@@ -21,7 +21,8 @@ const (
 	// maxOldest is the number of open refs with the lowest revisions that a site lists at least in brief. Roots
 	// of earlier releases read no index, and know only these.
 	maxOldest = 1000
-	// briefReason is the reason of a ref whose details are not reported.
+
+	// briefReason is the reason of a ref whose details are not reported. It has no sentence, to keep long lists small.
 	briefReason = "one of many, see 'fanoutctl why'"
 )
 
@@ -43,6 +44,7 @@ func (t *Table) ReportLedger(s *Source, h *treev1.SiteHealth, l *Ledger) {
 	h.Reason = message.Shorten(strings.ToValidUTF8(h.Reason, "?"))
 	h.State, h.Registry = message.Sanitize(h.State), message.Sanitize(h.Registry)
 	h.WebhookRefusal = message.Shorten(h.WebhookRefusal)
+	dropLong(&h.ReasonSentence)
 	shortenTrouble(h.Trouble)
 	shortenFaults(h)
 	entries := l.list(h, t.Env)
@@ -139,6 +141,7 @@ func inTurns(refs []*ownRef) []*ownRef {
 func sanitized(p *treev1.PendingRef) *treev1.PendingRef {
 	p = proto.CloneOf(p)
 	p.Reason = message.Shorten(strings.ToValidUTF8(p.Reason, "?"))
+	dropLong(&p.ReasonSentence)
 	p.State, p.Digest = message.Sanitize(p.State), message.Sanitize(p.Digest)
 	if t := p.Trouble; t != nil {
 		t.Cause, t.ExactCause, t.Code = message.Sanitize(t.Cause), message.Sanitize(t.ExactCause),

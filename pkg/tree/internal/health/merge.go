@@ -330,6 +330,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 		if len(h.GetWebhookRefusal()) > message.MaxReason {
 			h.WebhookRefusal = message.Shorten(h.GetWebhookRefusal())
 		}
+		dropLong(&h.ReasonSentence)
 		shortenTrouble(h.GetTrouble())
 		shortenTrouble(h.GetDown())
 		shortenFaults(h)
@@ -347,6 +348,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 			p.GetBlob().GetDigest(), p.GetBlob().GetSource()) {
 			return message.Errorf("problem of %s:%s at site %.80q", p.GetRepository(), p.GetTag(), p.GetSite())
 		}
+		dropLong(&p.ReasonSentence)
 		shortenTrouble(p.GetTrouble())
 		for _, r := range p.GetIndex() {
 			if !message.ValidText(r.GetState(), r.GetCause(), r.GetExactCause()) || len(r.GetRuns()) > 2*blockSize {
@@ -366,6 +368,18 @@ func shortenTrouble(t *treev1.Trouble) {
 		if len(*s) > message.MaxReason {
 			*s = message.Shorten(*s)
 		}
+	}
+	dropLong(&t.SummarySentence)
+	dropLong(&t.MendSentence)
+}
+
+// maxSentence bounds a sentence with its arguments, in bytes.
+const maxSentence = 2 * message.MaxReason
+
+// dropLong drops a sentence that is too long. Its plain text stays. It does not write to the field of a short one.
+func dropLong(s **treev1.Sentence) {
+	if *s != nil && proto.Size(*s) > maxSentence {
+		*s = nil
 	}
 }
 

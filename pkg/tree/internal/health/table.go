@@ -536,7 +536,8 @@ func (t *Table) NoteDown(group, site string, why *treev1.Trouble) bool {
 	if h.Group != group || h.State != Unreachable {
 		return false
 	}
-	h.Down = &treev1.Trouble{Cause: why.Cause, ExactCause: why.ExactCause, Summary: why.Summary, Mend: why.Mend, Error: why.Error}
+	h.Down = &treev1.Trouble{Cause: why.Cause, ExactCause: why.ExactCause, Summary: why.Summary, Mend: why.Mend, Error: why.Error,
+		SummarySentence: why.SummarySentence, MendSentence: why.MendSentence}
 	shortenTrouble(h.Down)
 	h.Disk, h.RegistryDisk = nil, nil // the free space of long ago would contradict it
 	h.Reason = h.Down.Summary

@@ -108,13 +108,23 @@ func summary(p *treev1.PendingRef) *treev1.PendingRef {
 		Site: p.GetSite(), Repository: p.GetRepository(), Tag: p.GetTag(), Revision: p.GetRevision(),
 		State: p.GetState(), Digest: p.GetDigest(), Reason: message.ShortenTo(p.GetReason(), maxToldText),
 		Since: p.GetSince(), Pushed: p.GetPushed(), Referrers: p.GetReferrers(), Unread: p.GetUnread(),
+		ReasonSentence: ifShort(p.GetReasonSentence()),
 	}
 	if t := p.GetTrouble(); t != nil {
 		out.Trouble = &treev1.Trouble{Cause: t.GetCause(), ExactCause: t.GetExactCause(),
-			Summary: message.ShortenTo(t.GetSummary(), maxToldText),
-			Mend:    message.ShortenTo(t.GetMend(), maxToldText)}
+			Summary:         message.ShortenTo(t.GetSummary(), maxToldText),
+			Mend:            message.ShortenTo(t.GetMend(), maxToldText),
+			SummarySentence: ifShort(t.GetSummarySentence()), MendSentence: ifShort(t.GetMendSentence())}
 	}
 	return out
+}
+
+// ifShort returns a sentence, or nil if summary shortens its text.
+func ifShort(s *treev1.Sentence) *treev1.Sentence {
+	if len(s.GetText()) > maxToldText {
+		return nil
+	}
+	return s
 }
 
 // Bounds of the messages.

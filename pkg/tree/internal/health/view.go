@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -33,14 +34,14 @@ func (p Pending) Get(site string, ref catalog.Ref, records Catalog) *treev1.Pend
 	if found := x.find(rec); found != nil || Processed(x.health, rec.GetRevision()) {
 		return found
 	}
-	reason := "the site has not received the record yet"
+	reason := sentence.New("site-lacks-record", "the site has not received the record yet")
 	if rec.GetRevision() <= x.health.GetDeferred().GetFollowed() {
-		reason = "the site works through more refs than it reports, so this one may be delivered; " +
-			"fanoutctl why asks the site itself"
+		reason = sentence.New("backlog-deferred", "the site works through more refs than it reports, so this one may be "+
+			"delivered; fanoutctl why asks the site itself")
 	}
 	// The caller may have the record before this one. The index may have that, but it can't be looked up here.
 	return &treev1.PendingRef{Site: site, Repository: ref.Repository, Tag: ref.Tag, Revision: rec.GetRevision(),
-		State: string(states.Waiting), Reason: reason, Since: rec.GetPublishedAt()}
+		State: string(states.Waiting), Reason: reason.GetText(), ReasonSentence: reason, Since: rec.GetPublishedAt()}
 }
 
 // Processed reports whether a site has processed a revision. Its ref is then delivered, unless it is pending.

@@ -1278,7 +1278,9 @@ type Stop struct {
 	// seconds is how long the stop lasts, unless somebody lifts it. 0: it has no end.
 	Seconds float64 `protobuf:"fixed64,3,opt,name=seconds,proto3" json:"seconds,omitempty"`
 	// imported is how many seconds ago a site between that link and the caller got content from a disk. 0: none did.
-	Imported      float64 `protobuf:"fixed64,4,opt,name=imported,proto3" json:"imported,omitempty"`
+	Imported float64 `protobuf:"fixed64,4,opt,name=imported,proto3" json:"imported,omitempty"`
+	// sentences is an encoded fanout.tree.v1.Trouble that has only the sentences of reason and fix. It may be empty.
+	Sentences     []byte `protobuf:"bytes,5,opt,name=sentences,proto3" json:"sentences,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1339,6 +1341,13 @@ func (x *Stop) GetImported() float64 {
 		return x.Imported
 	}
 	return 0
+}
+
+func (x *Stop) GetSentences() []byte {
+	if x != nil {
+		return x.Sentences
+	}
+	return nil
 }
 
 var File_fanout_transfer_v1_transfer_proto protoreflect.FileDescriptor
@@ -1433,12 +1442,13 @@ const file_fanout_transfer_v1_transfer_proto_rawDesc = "" +
 	"\acontent\x18\x03 \x01(\fR\acontent\"6\n" +
 	"\fOlderVersion\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x12\n" +
-	"\x04kind\x18\x02 \x01(\tR\x04kind\"f\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\"\x84\x01\n" +
 	"\x04Stop\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x10\n" +
 	"\x03fix\x18\x02 \x01(\tR\x03fix\x12\x18\n" +
 	"\aseconds\x18\x03 \x01(\x01R\aseconds\x12\x1a\n" +
-	"\bimported\x18\x04 \x01(\x01R\bimported*i\n" +
+	"\bimported\x18\x04 \x01(\x01R\bimported\x12\x1c\n" +
+	"\tsentences\x18\x05 \x01(\fR\tsentences*i\n" +
 	"\tDeltaStep\x12\x1a\n" +
 	"\x16DELTA_STEP_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fDELTA_STEP_BASE\x10\x01\x12\x13\n" +

@@ -483,7 +483,7 @@ func (s *PublishHandlers) publishProgress(rec *catalogv1.Record, w *adminv1.Wher
 	// A newer push that is not published, and registries that can't be read. Those that send no notifications are left
 	// out: whoever publishes knows what was pushed.
 	for _, push := range w.GetUnpublished() {
-		notes = append(notes, overview.DescribePush(push))
+		notes = append(notes, overview.DescribePush(push).GetText())
 	}
 	unread := slices.DeleteFunc(slices.Clone(w.GetUnread()), (*treev1.UnreadRegistry).GetPolled)
 	notes = append(append(notes, overview.DescribeUnread(unread)...), w.GetNotes()...)

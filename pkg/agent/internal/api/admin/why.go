@@ -17,11 +17,13 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -65,17 +67,17 @@ func (s *StatusHandlers) WhyWithoutRoot(
 	record, desired := s.Desired.Record(ref)
 	resp := &adminv1.WhyResponse{Ref: ref.String(), Site: site, AsOf: timestamppb.New(s.Env.Now()),
 		Hops: []*adminv1.WhyHop{s.Diagnosis.LocalHop(ctx, ref)}}
-	fix := "start the members of " + s.Config.Group + " that are down"
+	fix := sentence.New("fix-no-root", "start the members of %s that are down", s.Config.Group)
 	if site == s.Config.Site {
-		resp.Notes = append(resp.Notes, noRoot+": nothing is known of the groups above; "+fix)
+		resp.Notes = append(resp.Notes, noRoot+": nothing is known of the groups above; "+fix.GetText())
 		s.Diagnosis.Judge(resp, record, desired)
 		if !s.Node.Replayed() {
 			starting := causes.New(causes.CauseNoRoot,
-				"the agent has just started, and a root must confirm its log first", fix)
+				sentence.New("log-unconfirmed", "the agent has just started, and a root must confirm its log first"), fix)
 			resp.Hops[0].State, resp.Hops[0].Trouble = string(states.Unknown), starting
-			resp.State, resp.Cause, resp.Mend = string(states.Unknown), causes.CauseNoRoot, fix
-			resp.Answer = fmt.Sprintf("it is not known whether %s should be at %s: %s.", ref, site,
-				starting.GetSummary())
+			resp.State = string(states.Unknown)
+			diagnose.Answer(resp, sentence.New("answer-unknown-wanted", "it is not known whether %s should be at %s: %s",
+				ref, site, causes.Summary(starting)), starting)
 		}
 		return resp, nil
 	}
@@ -87,15 +89,16 @@ func (s *StatusHandlers) WhyWithoutRoot(
 	case record == nil: // it may be in the catalog all the same
 		return nil, status.Error(codes.Unavailable, status.Convert(s.Overview.UnknownRef(view, ref)).Message())
 	}
-	unknown := causes.New(causes.CauseNoRoot, "only the root of "+s.Config.Group+" would know", fix)
+	unknown := causes.New(causes.CauseNoRoot,
+		sentence.New("only-root-knows", "only the root of %s would know", s.Config.Group), fix)
 	for _, g := range s.Diagnosis.Route(view, sh.GetGroup())[1:] {
 		resp.Hops = append(resp.Hops, &adminv1.WhyHop{Group: g.GetGroup(), State: string(states.Unknown), Trouble: unknown})
 	}
 	resp.Hops = withSite(resp.Hops, &adminv1.WhyHop{Group: sh.GetGroup(), Site: site, State: string(states.Unknown),
 		Trouble: unknown})
 	s.Diagnosis.Judge(resp, record, catalog.Project(record, sh.GetGroup()))
-	resp.Answer = fmt.Sprintf("it is not known here whether %s is at %s: %s.", ref, site, noRoot)
-	resp.Cause, resp.Mend = causes.CauseNoRoot, fix
+	diagnose.Answer(resp, sentence.New("answer-unknown-here", "it is not known here whether %s is at %s: %s",
+		ref, site, sentence.Quote(noRoot)), unknown)
 	return resp, nil
 }
 

@@ -1,7 +1,6 @@
 package budgets
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -10,6 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/rules/budget"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -95,22 +95,25 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 		return nil, false
 	}
 	l := r[slices.IndexFunc(r, func(l Limit) bool { return l.At(now) == rate })]
-	who, what := "budget "+l.budget, "the link to "+l.group
+	who := sentence.New("budget-named", "budget %s", l.budget)
+	what := sentence.New("link-to", "the link to %s", l.group)
 	if l.Overridden(now) {
-		who = "an override by " + l.Override.GetBy()
+		who = sentence.New("override-by", "an override by %s", l.Override.GetBy())
 	}
-	fix := fmt.Sprintf("to change that for some time, run fanoutctl budget override %s --rate RATE --for 2h", l.group)
+	fix := sentence.New("fix-budget",
+		"to change that for some time, run fanoutctl budget override %s --rate RATE --for 2h", l.group)
 	if l.total {
-		what, fix = "all links from "+l.group, "change the budget at headquarters, with fanoutctl budget apply"
+		what = sentence.New("links-from", "all links from %s", l.group)
+		fix = sentence.New("fix-budget-total", "change the budget at headquarters, with fanoutctl budget apply")
 	}
-	var text string
+	var text *sentence.Sentence
 	switch next := all.Next(now); {
 	case rate > 0:
-		text = fmt.Sprintf("%s limits %s to %s", who, what, budget.FormatRate(rate))
+		text = sentence.New("budget-limits", "%s limits %s to %s", who, what, budget.FormatRate(rate))
 	case next.IsZero():
-		text = fmt.Sprintf("%s stops %s, and no time of the week lets content pass", who, what)
+		text = sentence.New("budget-stops", "%s stops %s, and no time of the week lets content pass", who, what)
 	default:
-		text = fmt.Sprintf("%s stops %s, so content waits for %s", who, what, l.wallClock(now, next))
+		text = sentence.New("budget-stops-until", "%s stops %s, so content waits for %s", who, what, l.wallClock(now, next))
 	}
 	return causes.New(causes.CauseBudget, text, fix), rate == 0
 }

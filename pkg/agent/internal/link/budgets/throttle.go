@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -163,7 +164,7 @@ func (t *Throttle) transferBudget(now time.Time, g budget.Group, total bool, sha
 	}
 	b := transfer.Budget{Limited: true, Rate: (l.At(now) + 8*shares - 1) / (8 * shares), UrgentExceeds: g.UrgentExceeds}
 	if stops {
-		b.Stop = transfer.StoppedError{Reason: why.GetSummary(), Fix: why.GetMend(), Until: l.Next(now).UTC()}
+		b.Stop = causes.Stop(why, l.Next(now).UTC())
 	}
 	return b
 }

@@ -11,6 +11,7 @@ import (
 
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -24,7 +25,7 @@ import (
 
 // A delivery fetches content only if the registry may accept it, and if it has a permit.
 
-var noPermit = &refs.Wait{For: queue.Permit, Reason: "other images are fetched first"}
+var noPermit = &refs.Wait{For: queue.Permit, Reason: sentence.New("wait-permit", "other images are fetched first")}
 
 // acquire returns a *refs.Wait unless the delivery may wait for the link, to fetch at least some bytes.
 func (d *delivery) acquire(bytes int64) error {

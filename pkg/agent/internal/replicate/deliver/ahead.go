@@ -7,6 +7,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -73,10 +74,10 @@ func (dr *Deliverer) holdPin(ctx context.Context, wanted *catalogv1.Record) erro
 }
 
 // aheadReason returns why content is delivered ahead of its tag.
-func (dr *Deliverer) aheadReason(record *catalogv1.Record) string {
-	const only = "only the content for now"
+func (dr *Deliverer) aheadReason(record *catalogv1.Record) *sentence.Sentence {
+	only := sentence.New("ahead", "only the content for now")
 	if f, until := dr.Desired.Frozen(record); f != nil {
-		return only + ": the tag is frozen " + causes.DescribeFreeze(f, until)
+		return sentence.Colon(only, sentence.New("ahead-of-thaw", "the tag is frozen %s", causes.DescribeFreeze(f, until)))
 	}
 	releases := record.GetReleases()
 	if len(releases) == 0 {
@@ -87,9 +88,9 @@ func (dr *Deliverer) aheadReason(record *catalogv1.Record) string {
 	case newest.GetTarget().GetDigest() == catalog.TagDigest(dr.Desired.Project(record)):
 		return only
 	case id != "":
-		return only + ": the tag waits for its wave of rollout " + id
+		return sentence.Colon(only, sentence.New("ahead-of-wave", "the tag waits for its wave of rollout %s", id))
 	}
-	return only + ": the tag waits for a promotion"
+	return sentence.Colon(only, sentence.New("ahead-of-promotion", "the tag waits for a promotion"))
 }
 
 // fetchTarget makes this registry hold one target of a record, whatever the tag shows.

@@ -9,6 +9,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -76,7 +77,7 @@ func (dr *Deliverer) keepFrozen(
 		return causes.ErrChanged // it has ended or changed while the content came
 	}
 	return &refs.Wait{For: queue.Thaw, After: max(dr.Env.Pause(until), time.Second), Revision: record.GetRevision(), Shows: observed,
-		Reason: "frozen " + causes.DescribeFreeze(f, until), Cause: causes.Frozen(f, until)}
+		Reason: sentence.New("wait-thaw", "frozen %s", causes.DescribeFreeze(f, until)), Cause: causes.Frozen(f, until)}
 }
 
 // holdAhead makes this registry hold the content of wanted, which the tag of record will show, unless it does already.

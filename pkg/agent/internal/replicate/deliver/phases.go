@@ -11,6 +11,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -73,23 +74,23 @@ func (dr *Deliverer) goesBack(m *move) bool {
 	return desired.WithdrawnBy(record, dr.Config.Group, m.observed) != "" || st.ShowedEarlier(catalog.TagDigest(m.wanted))
 }
 
-// awaitedPhase returns why the moves of one phase must wait for a ref outside their set, or "".
+// awaitedPhase returns why the moves of one phase must wait for a ref outside their set, or nil.
 // A set lacks refs of its release if the site has missed rollouts, or goes back to several earlier ones.
-func (dr *Deliverer) awaitedPhase(ctx context.Context, moves []*move, set []*catalogv1.Record) string {
+func (dr *Deliverer) awaitedPhase(ctx context.Context, moves []*move, set []*catalogv1.Record) *sentence.Sentence {
 	seen := map[catalog.Ref]bool{}
 	for _, record := range set {
 		seen[catalog.RefOf(record)] = true
 	}
 	for _, m := range moves {
-		if reason := dr.whyNotYet(ctx, m, seen); reason != "" {
+		if reason := dr.whyNotYet(ctx, m, seen); reason != nil {
 			return reason
 		}
 	}
-	return ""
+	return nil
 }
 
 // postpone lets some moves wait for an earlier phase. It returns the wait of the worker's own ref, if that is among them.
-func (dr *Deliverer) postpone(own catalog.Ref, moves []*move, reason string) (err error) {
+func (dr *Deliverer) postpone(own catalog.Ref, moves []*move, reason *sentence.Sentence) (err error) {
 	for _, m := range moves {
 		w := waitForSet(m.wanted, reason)
 		w.After = phasePoll
@@ -103,17 +104,17 @@ func (dr *Deliverer) postpone(own catalog.Ref, moves []*move, reason string) (er
 	return err
 }
 
-// whyNotYet returns what a move waits for, or "". It skips the refs in seen, and adds those that it checks.
-func (dr *Deliverer) whyNotYet(ctx context.Context, m *move, seen map[catalog.Ref]bool) string {
+// whyNotYet returns what a move waits for, or nil. It skips the refs in seen, and adds those that it checks.
+func (dr *Deliverer) whyNotYet(ctx context.Context, m *move, seen map[catalog.Ref]bool) *sentence.Sentence {
 	if m.phase == artifactsBack || m.phase == images && !m.back || m.returns {
-		return ""
+		return nil
 	}
 	snap := dr.Desired.Catalog()
 	record, _ := snap.Get(m.ref)
 	related, last := sameStep(snap, record)
 	split := last > 0 && last == snap.Position().GetRevision() && last < dr.Node.Roster().Head
 	if split || !m.back && !desired.IsComplete(snap) {
-		return "its tag moves after the other records of its rollout have arrived"
+		return sentence.New("wait-records", "its tag moves after the other records of its rollout have arrived")
 	}
 	own := len(related)
 	for _, r := range record.GetReleases() {
@@ -130,10 +131,14 @@ func (dr *Deliverer) whyNotYet(ctx context.Context, m *move, seen map[catalog.Re
 		// Neither a broken image of another release nor a tag that can't be deleted may block a fix for ever.
 		dispensable := i >= own || dr.Desired.Project(other).GetDeleted()
 		if !(dispensable && dr.Refs.Pending(ref).GetAttempts() >= maxAwaited) && dr.movesBefore(ctx, other, m.phase) {
-			return "its tag moves after that of " + ref.String()
+			return movesAfter(ref)
 		}
 	}
-	return ""
+	return nil
+}
+
+func movesAfter(ref catalog.Ref) *sentence.Sentence {
+	return sentence.New("wait-phase", "its tag moves after that of %s", ref)
 }
 
 // sameStep returns the records that a rollout has changed at the same time as record, and their last revision. They belong

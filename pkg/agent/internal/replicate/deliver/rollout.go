@@ -7,6 +7,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -32,7 +33,7 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 		if err := dr.classify(ctx, m); err != nil {
 			return false, err
 		}
-		if reason := dr.awaitedPhase(ctx, []*move{m}, []*catalogv1.Record{record}); reason != "" {
+		if reason := dr.awaitedPhase(ctx, []*move{m}, []*catalogv1.Record{record}); reason != nil {
 			return true, dr.postpone(m.ref, []*move{m}, reason)
 		}
 		return false, nil
@@ -45,8 +46,8 @@ func (dr *Deliverer) MoveWithRollout(ctx context.Context, record *catalogv1.Reco
 	}
 	for _, o := range with {
 		if !dr.canMove(o) {
-			return true, waitForSet(record, "its content is here; its tag moves together with "+
-				catalog.RefOf(o).String()+", whose content is not here yet")
+			return true, waitForSet(record, sentence.New("wait-set",
+				"its content is here; its tag moves together with %s, whose content is not here yet", catalog.RefOf(o)))
 		}
 	}
 	for _, o := range with {
@@ -133,7 +134,8 @@ func (dr *Deliverer) awaitTakenOver(record *catalogv1.Record, rollout string) er
 		if f, _ := dr.Desired.Frozen(candidate); f != nil || dr.Refs.Pending(other).GetAttempts() >= maxAwaited {
 			continue
 		}
-		return waitForSet(record, "its tag moves after the content of "+other.String()+" has arrived, which a later rollout changed")
+		return waitForSet(record, sentence.New("wait-taken-over",
+			"its tag moves after the content of %s has arrived, which a later rollout changed", other))
 	}
 	return nil
 }

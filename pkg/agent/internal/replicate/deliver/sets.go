@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
@@ -102,9 +103,9 @@ func (dr *Deliverer) applyPhases(ctx context.Context, rollout string, records []
 	for len(set) > 0 {
 		now := slices.DeleteFunc(slices.Clone(set), func(m *move) bool { return m.phase != set[0].phase })
 		later := set[len(now):]
-		if reason := dr.awaitedPhase(ctx, now, records); reason != "" {
+		if reason := dr.awaitedPhase(ctx, now, records); reason != nil {
 			return cmp.Or(outcome, dr.postpone(ref, now, reason),
-				dr.postpone(ref, later, "its tag moves after that of "+now[0].ref.String()))
+				dr.postpone(ref, later, movesAfter(now[0].ref)))
 		}
 		if err := wait.Each(ctx, len(later), func(ctx context.Context, i int) error {
 			return errorFor(ref, later[i], dr.prepare(ctx, later[i], catalog.Ref{}))
@@ -141,7 +142,7 @@ func (dr *Deliverer) prepare(ctx context.Context, m *move, worker catalog.Ref) e
 }
 
 // waitForSet returns the wait of a record's tag for the others that move with it.
-func waitForSet(wanted *catalogv1.Record, reason string) *refs.Wait {
+func waitForSet(wanted *catalogv1.Record, reason *sentence.Sentence) *refs.Wait {
 	return &refs.Wait{For: queue.Set, Revision: wanted.GetRevision(), Reason: reason, Cause: causes.MovesTogether()}
 }
 
@@ -209,6 +210,7 @@ func (dr *Deliverer) putBackAll(ctx context.Context, set []*move) {
 			dr.Events.ReportError("NotPutBack", m.ref.String(), "", err)
 			continue
 		}
-		dr.Refs.Await(m.ref, waitForSet(m.wanted, "put back: another ref that moves together with it failed"))
+		dr.Refs.Await(m.ref, waitForSet(m.wanted,
+			sentence.New("wait-put-back", "put back: another ref that moves together with it failed")))
 	}
 }

@@ -29,7 +29,7 @@ func (dr *Deliverer) CheckTurn(ctx context.Context, wanted *catalogv1.Record) er
 	}
 	if dr.Refs.LeavesTo(ref, wanted.GetRevision(), first, progress) {
 		cause := causes.SharedStorage(first)
-		return &refs.Wait{For: queue.Member, Reason: cause.GetSummary(), Cause: cause}
+		return &refs.Wait{For: queue.Member, Reason: causes.Summary(cause), Cause: cause}
 	}
 	return nil
 }

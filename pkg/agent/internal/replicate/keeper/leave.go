@@ -5,6 +5,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -78,8 +79,8 @@ func (k *Keeper) leaveForeign(ctx context.Context, f *facts) error {
 		k.leave(f, refs.Accepted,
 			"pushed here, and never at headquarters: the deletion leaves it as it is",
 			causes.New(causes.CauseAccepted,
-				"it was pushed there, and never at headquarters; the deletion leaves it as it is",
-				"delete the tag in the site's registry, if it is not wanted there"))
+				sentence.New("foreign-tag", "it was pushed there, and never at headquarters; the deletion leaves it as it is"),
+				sentence.New("fix-foreign-tag", "delete the tag in the site's registry, if it is not wanted there")))
 		return nil
 	}
 	k.markDone(f)

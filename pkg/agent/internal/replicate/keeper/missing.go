@@ -108,7 +108,7 @@ func (m *Missing) update(before, now map[string]bool) {
 			m.Queue.Add(queue.KeyOf(ref))
 			continue
 		}
-		if fix := m.Explainer.FixFor(cause, ref); fix != p.GetTrouble().GetMend() {
+		if fix := m.Explainer.FixFor(cause, ref); fix.GetText() != p.GetTrouble().GetMend() {
 			m.Refs.Advise(ref, cause, fix)
 		}
 	}

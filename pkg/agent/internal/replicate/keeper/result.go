@@ -39,8 +39,8 @@ func (k *Keeper) conclude(key queue.Key, err error) queue.Result {
 		return queue.Result{Wait: w.For, After: w.After}
 	}
 	if stop, ok := transfer.StopOf(err); ok {
-		cause := causes.New(causes.CauseBudget, stop.Reason, stop.Fix)
-		k.Refs.Await(key.Ref(), &refs.Wait{For: queue.Link, Reason: cause.GetSummary(), Cause: cause})
+		cause := causes.Stopped(stop)
+		k.Refs.Await(key.Ref(), &refs.Wait{For: queue.Link, Reason: causes.Summary(cause), Cause: cause})
 		r := queue.Result{Wait: queue.Link, After: linkTimeout, Imported: stop.Imported}
 		if !stop.Until.IsZero() { // the queue knows no time of day
 			r.Reopens = time.Now().Add(k.Env.Pause(stop.Until))

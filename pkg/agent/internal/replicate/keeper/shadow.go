@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -17,7 +18,7 @@ func (k *Keeper) watch(ctx context.Context, f *facts, d reconcile.Decision) erro
 			return err
 		}
 	}
-	would := "would deliver " + catalog.TagDigest(f.wanted)
+	would := causes.Would(catalog.TagDigest(f.wanted))
 	why := causes.Shadow(would, d.Reason)
 	switch d.Action {
 	case reconcile.None, reconcile.Adopt:
@@ -25,13 +26,14 @@ func (k *Keeper) watch(ctx context.Context, f *facts, d reconcile.Decision) erro
 	case reconcile.Foreign:
 		return k.leaveForeign(ctx, f)
 	case reconcile.Remove, reconcile.Trim:
-		would = "would delete the tag"
+		would = causes.Would("")
 		why = causes.Shadow(would, d.Reason)
 	case reconcile.Report, reconcile.Accept:
-		would = "would leave the tag as it is"
-		why = causes.New(causes.CauseAccepted, "it stays as it is, also after the shadow mode: "+d.Reason, "")
+		would = sentence.New("would-leave", "would leave the tag as it is")
+		why = causes.New(causes.CauseAccepted,
+			sentence.New("stays-after-shadow", "it stays as it is, also after the shadow mode: %s", sentence.Quote(d.Reason)), nil)
 	}
-	k.leave(f, refs.Accepted, would+": "+d.Reason, why)
+	k.leave(f, refs.Accepted, would.GetText()+": "+d.Reason, why)
 	k.lookAgain(f)
 	return nil
 }

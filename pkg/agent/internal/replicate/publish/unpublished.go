@@ -3,13 +3,12 @@ package publish
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -43,12 +42,12 @@ func (p *Publisher) leaveUnderRollout(ref catalog.Ref, rec *catalogv1.Record, ob
 	if !errors.Is(err, catalog.ErrUnderRollout) {
 		return err
 	}
-	what := "pushed here"
+	what := sentence.New("pushed-here", "pushed here")
 	if observed == "" {
-		what = "deleted here"
+		what = sentence.New("deleted-here", "deleted here")
 	}
-	why := fmt.Sprintf("%s; it is published when the rollout has ended: %v", what, err)
-	p.Events.Warning("UnderRollout", ref.String(), why)
+	why := sentence.New("wait-rollout-end", "%s; it is published when the rollout has ended: %s", what, sentence.Quote(err.Error()))
+	p.Events.Warning("UnderRollout", ref.String(), why.GetText())
 	w := &refs.Wait{For: queue.RolloutEnd, Revision: rec.GetRevision(), Shows: observed, Reason: why, Cause: causes.UnderRollout(what)}
 	if p.Desired.Catalog().ActiveRollout(ref) == nil { // it has just ended, or this site does not know it yet
 		w.After = time.Second
@@ -93,25 +92,4 @@ func (p *Publisher) referrersPublished(ref catalog.Ref, rec *catalogv1.Record, e
 	default:
 		p.Refs.BeginPublish(ref, refs.Change{Revision: rec.GetRevision(), Digest: rec.GetTarget().GetDigest(), Referrers: true})
 	}
-}
-
-// DescribeUnpublished describes the unpublished push of a ref, which is one of n.
-func DescribeUnpublished(id string, p *treev1.PendingRef, n int) string {
-	what := "a push to %s is not published"
-	switch {
-	case p.GetUnread():
-		what = "newer pushes to %s are not known"
-	case p.GetReferrers():
-		what = "new referrers of %s are not published"
-	case p.GetDigest() == "":
-		what = "the deletion of %s is not published"
-	}
-	s := fmt.Sprintf(what, id) + ": " + causes.Reason(p)
-	if p.GetNextAttempt() != nil {
-		s += "; next attempt at " + p.GetNextAttempt().AsTime().Format(time.TimeOnly) + " UTC"
-	}
-	if n > 1 {
-		s += fmt.Sprintf("; %d more", n-1)
-	}
-	return s
 }

@@ -6,6 +6,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -71,18 +72,18 @@ func (v *View) Released(record *catalogv1.Record, digest string) bool {
 	})
 }
 
-// HeldReason returns why a group does not show the newest release of a record yet; empty: it does.
-func HeldReason(record, rec *catalogv1.Record) string {
+// HeldReason returns why a group does not show the newest release of a record yet; nil: it does.
+func HeldReason(record, rec *catalogv1.Record) *sentence.Sentence {
 	if len(record.GetReleases()) == 0 {
-		return ""
+		return nil
 	}
 	switch newest := record.GetReleases()[len(record.GetReleases())-1]; {
 	case newest.GetTarget().GetDigest() == catalog.TagDigest(rec):
-		return ""
+		return nil
 	case newest.GetRollout() == "":
-		return "waits for a promotion; its content is here"
+		return sentence.New("wait-promotion", "waits for a promotion; its content is here")
 	default:
-		return "waits for a wave of rollout " + newest.GetRollout() + "; its content is here"
+		return sentence.New("wait-wave", "waits for a wave of rollout %s; its content is here", newest.GetRollout())
 	}
 }
 

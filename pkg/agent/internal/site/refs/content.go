@@ -5,6 +5,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -90,8 +91,9 @@ type lackingLayers struct {
 
 func (l *lackingLayers) difference() Difference {
 	return Difference{State: Accepted, Shows: l.digest, Reason: "shown without its foreign layers: " + l.why.Error(),
-		Cause: causes.New(causes.CauseOlder, "it is shown without its foreign layers, since "+l.why.Error(),
-			"upgrade the agent of "+l.why.Site)}
+		Cause: causes.New(causes.CauseOlder,
+			sentence.New("without-foreign-layers", "it is shown without its foreign layers, since %s", sentence.Quote(l.why.Error())),
+			causes.Upgrade(l.why.Site))}
 }
 
 // SetLacking notes why a ref shows a digest without foreign layers. why is nil if it has them all.

@@ -7,6 +7,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/sorted"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
@@ -116,7 +117,8 @@ func (t *Table) CheckOrder(ref catalog.Ref, again bool) error {
 		}
 	})
 	if waits, atMost := o.Waits(); waits {
-		return &Wait{For: queue.OlderTags, After: atMost, Reason: "its content is here; older tags of its repository are put first"}
+		return &Wait{For: queue.OlderTags, After: atMost,
+			Reason: sentence.New("wait-older-tags", "its content is here; older tags of its repository are put first")}
 	}
 	return nil
 }

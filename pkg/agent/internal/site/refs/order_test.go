@@ -8,6 +8,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/parttest"
@@ -28,8 +29,8 @@ func TestCheckOrder(t *testing.T) {
 		"failed":     {fail, false},
 		"retried":    {func(x *refs.Table) { fail(x); x.Begin(older, 1, "") }, false},
 		"frozen":     {func(x *refs.Table) { x.Leave(older, 1, refs.Difference{State: refs.Held}) }, false},
-		"staged":     {func(x *refs.Table) { x.BeginAhead(older, 1, "", "") }, false},
-		"in a set":   {func(x *refs.Table) { x.Await(older, &refs.Wait{For: queue.Set, Reason: "a set"}) }, false},
+		"staged":     {func(x *refs.Table) { x.BeginAhead(older, 1, "", nil) }, false},
+		"in a set":   {func(x *refs.Table) { x.Await(older, &refs.Wait{For: queue.Set, Reason: sentence.Value("a set")}) }, false},
 
 		"during an outage": {func(x *refs.Table) { x.Fail(older, refs.Failure{Err: errors.New("down"), For: queue.Registry}) }, true},
 		"after an outage":  {func(x *refs.Table) { fail(x); x.Rejoin() }, true},

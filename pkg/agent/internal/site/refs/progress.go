@@ -11,6 +11,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -51,10 +52,11 @@ func (t *Table) Begin(ref catalog.Ref, revision uint64, shows string) {
 }
 
 // BeginAhead is Begin for content that is delivered before its tag may move, for a reason.
-func (t *Table) BeginAhead(ref catalog.Ref, revision uint64, shows, reason string) {
+func (t *Table) BeginAhead(ref catalog.Ref, revision uint64, shows string, reason *sentence.Sentence) {
 	t.apply(ref, deliver, func(p *treev1.PendingRef) {
 		p.Revision, p.Digest = revision, shows
-		p.Reason, p.Trouble, p.NextAttempt, p.Ahead = reason, nil, nil, true
+		p.Reason, p.ReasonSentence = sentence.Fields(reason)
+		p.Trouble, p.NextAttempt, p.Ahead = nil, nil, true
 	})
 }
 
@@ -104,11 +106,11 @@ func (t *Table) Fail(ref catalog.Ref, f Failure) {
 }
 
 // Advise replaces the advice of a ref that is pending for a cause.
-func (t *Table) Advise(ref catalog.Ref, cause, fix string) {
+func (t *Table) Advise(ref catalog.Ref, cause string, fix *sentence.Sentence) {
 	t.apply(ref, amend, func(p *treev1.PendingRef) {
 		if causes.Exact(p.GetTrouble()) == cause {
 			p.Trouble = proto.CloneOf(p.GetTrouble())
-			p.Trouble.Mend = fix
+			p.Trouble.Mend, p.Trouble.MendSentence = sentence.Fields(fix)
 		}
 	})
 }
@@ -143,8 +145,8 @@ func (t *Table) Done(ref catalog.Ref, revision uint64) {
 		t.apply(ref, want, func(p *treev1.PendingRef) { p.Revision, p.Digest = max(p.Revision, revision), shows })
 		return
 	}
-	if reason := desired.HeldReason(record, wanted); staged && current && reason != "" {
-		t.Leave(ref, revision, Difference{State: Held, Shows: shows, Reason: reason, Cause: causes.Held(record)})
+	if reason := desired.HeldReason(record, wanted); staged && current && reason != nil {
+		t.Leave(ref, revision, Difference{State: Held, Shows: shows, Reason: reason.GetText(), Cause: causes.Held(record)})
 		return
 	}
 	t.Dismiss(ref, revision)

@@ -92,7 +92,7 @@ func (t *Table) loadUnserved() error {
 // waits for a wave, since that rollout may bring the image that replaces the refused one.
 func (t *Table) Refuse(ref catalog.Ref, f Failure, waits bool) {
 	record, wanted := t.deps.Desired.Record(ref)
-	forWave := desired.HeldReason(record, wanted) != "" && causes.Held(record).GetCause() == causes.CauseWave
+	forWave := desired.HeldReason(record, wanted) != nil && causes.Held(record).GetCause() == causes.CauseWave
 	state := Failed
 	switch {
 	case forWave && t.HasAhead(record):

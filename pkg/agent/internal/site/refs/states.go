@@ -79,7 +79,11 @@ func (t *Table) changed(ref catalog.Ref, old *treev1.PendingRef, change func(*tr
 		p.Revision, p.State, p.Digest, p.Reason = old.Revision, old.State, old.Digest, old.Reason
 		p.Since, p.BytesLeft, p.NextAttempt, p.Attempts = old.Since, old.BytesLeft, old.NextAttempt, old.Attempts
 		p.Trouble, p.Refused, p.Pushed, p.Ahead = old.Trouble, old.Refused, old.Pushed, old.Ahead
+		p.ReasonSentence = old.ReasonSentence
 	}
 	change(p)
+	if p.ReasonSentence.GetText() != p.Reason || p.Trouble.GetSummary() == p.Reason {
+		p.ReasonSentence = nil // it belongs to an earlier reason, or the problem has it
+	}
 	return p
 }

@@ -17,6 +17,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/rename"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -123,7 +124,7 @@ func TestTable_Transitions(t *testing.T) {
 		{"the same record again", func() { f.Want(v1, 1) }, Accepted, true},
 		{"a delivery drops that reason", func() { f.Begin(v1, 1, "") }, Delivering, false},
 		{"a freeze", func() { f.Leave(v1, 1, Difference{State: Held, Reason: "frozen"}) }, Held, true},
-		{"a held tag does not wait for the link", func() { f.Await(v1, &Wait{For: queue.Link, Reason: "stopped"}) }, Held, true},
+		{"a held tag does not wait for the link", func() { f.Await(v1, &Wait{For: queue.Link, Reason: sentence.Value("stopped")}) }, Held, true},
 		{"a new record is decided again", func() { f.Want(v1, 3) }, Waiting, false},
 		{"the old record ends nothing", func() { f.Done(v1, 1) }, Waiting, false},
 		{"the new one does", func() { f.Done(v1, 3) }, "", false},
@@ -235,7 +236,7 @@ func TestWaits(t *testing.T) {
 	}
 	for i, row := range rows {
 		f.Begin(v1, 1, "")
-		f.Await(v1, &Wait{For: 1 << i, Reason: "it waits"})
+		f.Await(v1, &Wait{For: 1 << i, Reason: sentence.Value("it waits")})
 		if got := f.Pending(v1).GetState(); row[1] != events[i][1] || got != cmp.Or(row[2], Delivering) {
 			t.Errorf("%s makes a ref %s, but its row begins with %s", events[i][1], got, row[0])
 		}

@@ -8,6 +8,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -27,16 +28,16 @@ type Change struct {
 }
 
 // reason returns why a change is not published, before an attempt has failed.
-func (c Change) reason() string {
+func (c Change) reason() *sentence.Sentence {
 	switch {
 	case c.Unread:
-		return "it is being read"
+		return sentence.New("being-read", "it is being read")
 	case c.Missing:
-		return "the registry has reported it, and does not show it yet"
+		return sentence.New("push-not-shown", "the registry has reported it, and does not show it yet")
 	case c.Digest == "":
-		return "a deletion waits some seconds, in case the registry is losing more than this tag"
+		return sentence.New("deletion-delayed", "a deletion waits some seconds, in case the registry is losing more than this tag")
 	}
-	return "it is being published"
+	return sentence.New("being-published", "it is being published")
 }
 
 // unpublished is the report of a Change.
@@ -69,8 +70,9 @@ func (t *Table) BeginPublish(ref catalog.Ref, c Change) {
 			e.push = &unpublished{begun: now, PendingRef: &treev1.PendingRef{
 				Repository: ref.Repository, Tag: ref.Tag, State: Unpublished, Revision: c.Revision,
 				Digest: c.Digest, Referrers: c.Referrers, Unread: c.Unread,
-				Since: timestamppb.New(c.At), Reason: c.reason(),
+				Since: timestamppb.New(c.At),
 			}}
+			e.push.Reason, e.push.ReasonSentence = sentence.Fields(c.reason())
 		}
 	})
 }

@@ -7,6 +7,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -17,14 +18,14 @@ import (
 type Wait struct {
 	For    queue.Event   // a single one
 	After  time.Duration // the ref is tried again then, whatever happens; 0: at a sweep
-	Reason string
+	Reason *sentence.Sentence
 	Cause  *treev1.Trouble
 
 	Revision uint64 // of the record, if the ref may not be pending for it yet
 	Shows    string // the digest of a tag that becomes Held
 }
 
-func (w *Wait) Error() string { return w.Reason }
+func (w *Wait) Error() string { return w.Reason.GetText() }
 
 // Is lets packages below this one tell a wait from a failure.
 func (w *Wait) Is(target error) bool { return target == causes.ErrWaits }
@@ -40,16 +41,19 @@ const TagEvents = queue.OlderTags | queue.Set | queue.Thaw | queue.RolloutEnd
 
 // Await reports that a ref waits. A wait without a reason is too short for that.
 func (t *Table) Await(ref catalog.Ref, w *Wait) {
-	if w.Reason == "" {
+	if w.Reason == nil {
 		return
 	}
 	tr := waits[w.For]
 	t.apply(ref, tr, func(p *treev1.PendingRef) {
 		if w.For == queue.Permit { // the attempt continues later, so its reason stays
-			p.Reason = cmp.Or(p.Reason, w.Reason)
+			if p.Reason == "" {
+				p.Reason, p.ReasonSentence = sentence.Fields(w.Reason)
+			}
 			return
 		}
-		p.Revision, p.Reason, p.Trouble, p.NextAttempt = cmp.Or(w.Revision, p.Revision), w.Reason, w.Cause, nil
+		p.Revision, p.Trouble, p.NextAttempt = cmp.Or(w.Revision, p.Revision), w.Cause, nil
+		p.Reason, p.ReasonSentence = sentence.Fields(w.Reason)
 		if !tr.skipped { // else other refs have ended the attempt, and its own failure may not be over
 			p.Attempts = 0
 		}

@@ -314,7 +314,7 @@ func TestAdvice_Headquarters(t *testing.T) {
 	x.Config.Fabric.Parents = nil
 	for _, c := range All {
 		below := c.Name == "name-taken" || c.Name == "platforms-refused" || c.Name == "not-in-scope" // these only occur below headquarters
-		if mend := x.fixOf(c, nil); !below && (strings.Contains(mend, "registry.names") || strings.Contains(mend, "subscribe.")) {
+		if mend := x.fixOf(c, nil).text; !below && (strings.Contains(mend, "registry.names") || strings.Contains(mend, "subscribe.")) {
 			t.Errorf("%s: %s", c.Name, mend)
 		}
 	}

@@ -3,7 +3,6 @@
 package causes
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -15,6 +14,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
@@ -102,9 +102,6 @@ var widerCauses = map[string]string{
 	"upload-lost":                  "registry-refuses",
 }
 
-// Exact returns the exact cause of a problem.
-func Exact(t *treev1.Trouble) string { return cmp.Or(t.GetExactCause(), t.GetCause()) }
-
 const causePullRule = "pull-rule"
 
 // IsPullRule reports whether a problem is that a rule of the registry refuses a pull.
@@ -115,11 +112,11 @@ func Refusal(summary, fix string) *treev1.Trouble {
 	if summary == "" {
 		return nil
 	}
-	return New(causePullRule, summary, fix)
+	return New(causePullRule, sentence.Quote(summary), sentence.Quote(fix))
 }
 
 // Cause is a reason why a ref can't be delivered or published. Names in braces in summary and fix are placeholders,
-// see Explainer.placeholders.
+// see Explainer.placeholders. Their order is part of a translation, and stays the same.
 type Cause struct {
 	Name string // the same in all releases
 	is   func(error) bool

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net/http"
 	"slices"
 	"strings"
@@ -13,11 +12,11 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -49,7 +48,7 @@ type Explainer struct {
 func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	if signature := new(SignatureError); errors.As(err, &signature) {
 		t := x.Explain(signature.Ref, signature.Err)
-		t.Summary = fmt.Sprintf("its signature %s is missing: %s", signature.Ref.Tag, t.GetSummary())
+		t.Summary, t.SummarySentence = sentence.Fields(SignatureMissing(signature.Ref.Tag, Summary(t)))
 		return t
 	}
 	err = x.withoutAccount(registryFailure(err))
@@ -65,14 +64,14 @@ func (x *Explainer) Explain(ref catalog.Ref, err error) *treev1.Trouble {
 	if errors.As(err, new(*PrivateError)) {
 		ref = catalog.Ref{Repository: registry.HeldRepository}
 	}
-	values := x.placeholders(ref)
-	x.addDetails(values, c, err)
-	summary := c.summary
+	v := x.placeholders(ref)
+	x.addDetails(v, c, err)
+	var stays *sentence.Sentence
 	if refused.Next != "" {
-		values["{ref}"] = ref.Repository + "@" + digests.Short(refused.Next)
-		summary += "; " + fmt.Sprintf("the tag %s stays as it is", ref)
+		v["{ref}"] = ref.Repository + "@" + digests.Short(refused.Next)
+		stays = sentence.New("tag-stays", "the tag %s stays as it is", ref)
 	}
-	t := New(c.Name, fill(summary, values), fill(x.fixOf(c, err), values))
+	t := New(c.Name, sentence.Join(c.summaryTemplate().fill(v), stays), x.fixOf(c, err).fill(v))
 	if e != nil {
 		t.Status, t.Code, t.Message = uint32(e.Status), e.Code, e.Message
 	}
@@ -86,14 +85,17 @@ func (x *Explainer) ExplainWithError(err error) *treev1.Trouble {
 	return t
 }
 
-// Summarize returns what an error means, in one sentence. Everything that people read about an error begins with it;
+// Summarize returns the text of Describe.
+func (x *Explainer) Summarize(err error) string { return x.Describe(err).GetText() }
+
+// Describe returns what an error means, in one sentence. Everything that people read about an error begins with it;
 // the whole error is in JSON documents and in the log.
-func (x *Explainer) Summarize(err error) string {
+func (x *Explainer) Describe(err error) *sentence.Sentence {
 	var answer interface{ GRPCStatus() *status.Status }
 	if errors.As(err, &answer) && !errors.As(err, new(*transfer.SourcesError)) {
-		return Short(wording.Of(err)) // another agent has explained it
+		return sentence.Quote(Short(wording.Of(err))) // another agent has explained it
 	}
-	return x.Explain(catalog.Ref{}, err).GetSummary()
+	return Summary(x.Explain(catalog.Ref{}, err))
 }
 
 // CallerError returns what the caller of a command gets for an error: one sentence, with the action in its details. An
@@ -126,43 +128,6 @@ func (x *Explainer) withoutAccount(err error) error {
 	return err
 }
 
-// renameFixes are the fixes for names that a registry does not accept, at sites that can use other names. To leave the
-// repository out is no fix: a site also receives what the groups below it subscribe to.
-var renameFixes = map[string]string{
-	"repository-name": "give {repository} a name that {registry} accepts, with registry.names in the " +
-		"configuration of {site}, and restart its agent",
-	"name-without-project": `put {repository} into a project: set registry.names: [{match: "*", as: "library/*"}] in the configuration of {site}, and restart its agent`,
-	"proxy-cache": "give {repository} another project in {registry}, with registry.names in the " +
-		"configuration of {site}, and restart its agent",
-	"project-name": "give {repository} another project in {registry}, with registry.names in the " +
-		"configuration of {site}, and restart its agent",
-}
-
-// fixOf returns the fix for the cause of an error, with its placeholders.
-func (x *Explainer) fixOf(c Cause, err error) string {
-	if fix := renameFixes[c.Name]; fix != "" && !x.Config.Headquarters() {
-		return fix
-	}
-	if c.Name == "image-does-not-fit" && !x.Config.Headquarters() {
-		return "lower subscribe.keep of {group}, unpublish other images, lower holds.duration at headquarters to free images held for rollbacks, or enlarge the disk of {storage}"
-	}
-	if c.Name == CauseNoAccount && x.Config.Registry.Type == registry.TypeHarbor {
-		return "as an administrator of Harbor, run at {site}: {setup}"
-	}
-	if c.Name == "credentials" && errors.Is(err, fs.ErrPermission) {
-		return "let the user of fanoutd read {passwordFile}; under systemd it must not be in /home or /root"
-	}
-	if c.Name == "credentials" && x.Config.Registry.PasswordFile != "" {
-		if e := new(registry.Error); x.Config.Registry.Type == registry.TypeHarbor && errors.As(err, &e) && e.Status != 0 {
-			// Harbor gives the same answer in all these cases, and the command repairs each.
-			return "{username} has expired or is disabled, or {passwordFile} has the wrong password; " +
-				"as an administrator of Harbor, run at {site}: {setup}"
-		}
-		return "write the password of {username} into {passwordFile}"
-	}
-	return c.fix
-}
-
 // HarborSetup returns the command that gives the agent what it lacks in Harbor. With write, or if something is missing in
 // the agent's configuration, it also changes that.
 func (x *Explainer) HarborSetup(write bool) string {
@@ -171,9 +136,9 @@ func (x *Explainer) HarborSetup(write bool) string {
 }
 
 // FixFor returns what a person does now about a cause that a ref has.
-func (x *Explainer) FixFor(cause string, ref catalog.Ref) string {
+func (x *Explainer) FixFor(cause string, ref catalog.Ref) *sentence.Sentence {
 	i := slices.IndexFunc(All, func(c Cause) bool { return c.Name == cause })
-	return fill(All[i].fix, x.placeholders(ref))
+	return All[i].fixTemplate().fill(x.placeholders(ref))
 }
 
 // ProjectHere returns the first part of the name that a repository has in the registry.
@@ -181,22 +146,15 @@ func (x *Explainer) ProjectHere(repo string) string {
 	return naming.ProjectOf(x.Names.Rules.Name(repo))
 }
 
-func fill(text string, values map[string]string) string {
-	for k, v := range values {
-		text = strings.ReplaceAll(text, k, v)
-	}
-	return text
-}
-
 // placeholders returns the values that do not depend on the error.
-func (x *Explainer) placeholders(ref catalog.Ref) map[string]string {
-	values := map[string]string{
+func (x *Explainer) placeholders(ref catalog.Ref) values {
+	v := values{
 		"{ref}":          ref.Repository,
 		"{repository}":   ref.Repository,
 		"{there}":        x.Names.Rules.Name(ref.Repository), // the repository's name in the registry
 		"{project}":      x.ProjectHere(ref.Repository),
 		"{registry}":     x.Address,
-		"{certified}":    "the registry", // what presented a certificate
+		"{certified}":    sentence.New("the-registry", "the registry"), // what presented a certificate
 		"{storage}":      x.Address,
 		"{disk}":         x.Config.DataDir,
 		"{username}":     x.Config.Registry.Username,
@@ -205,23 +163,22 @@ func (x *Explainer) placeholders(ref catalog.Ref) map[string]string {
 		"{setup}":        x.HarborSetup(true),
 		"{group}":        x.Config.Group,
 		"{parent}":       cmp.Or(grouppath.Parent(x.Config.Group), x.Config.Group),
-		"{figures}":      "",
 		"{source}":       "", // the site that sent wrong bytes, as an argument
 
 		"{repositories}": x.ToCreate(CauseNoRepository, ref.Repository, maxToCreate),
 		"{projects}":     x.ToCreate(CauseNoProject, ref.Repository, maxToCreate),
 	}
 	if ref.Tag != "" {
-		values["{ref}"] = ref.String()
+		v["{ref}"] = ref.String()
 	}
 	if x.Config.Registry.Type == "embedded" {
-		values["{storage}"] = x.Config.Registry.Data
+		v["{storage}"] = x.Config.Registry.Data
 	}
-	return values
+	return v
 }
 
 // addDetails adds the values that come from the error.
-func (x *Explainer) addDetails(values map[string]string, c Cause, err error) {
+func (x *Explainer) addDetails(v values, c Cause, err error) {
 	var (
 		taken      *naming.TakenError
 		size       *SizeError
@@ -231,60 +188,62 @@ func (x *Explainer) addDetails(values map[string]string, c Cause, err error) {
 		redirect   *registry.RedirectError
 	)
 	if errors.As(err, &redirect) {
-		values["{certified}"], values["{registry}"] = redirect.Host+", to which the registry redirects,", redirect.Host
+		v["{certified}"] = sentence.New("redirect-target", "%s, to which the registry redirects,", redirect.Host)
+		v["{registry}"] = redirect.Host
 		if errors.Is(err, registry.ErrStorage) {
-			values["{figures}"] = " (" + redirect.Err.Error() + ")"
+			v["{figures}"] = sentence.Quote(redirect.Err.Error())
 		}
 	}
 	if private := new(PrivateError); c.Name == "holds-refused" && errors.As(err, &private) {
-		values["{figures}"] = quote(private.Err)
+		v["{figures}"] = quote(private.Err)
 	}
 	if q, ok := registry.QuotaOf(err); ok && q.Limit != "" {
-		values["{figures}"] = fmt.Sprintf(" (%s of %s, and %s more are needed)", q.Used, q.Limit, q.Adding)
+		v["{figures}"] = sentence.New("quota-figures", "%s of %s, and %s more are needed", q.Used, q.Limit, q.Adding)
 		if x.HeldBytes != nil {
 			if n := x.HeldBytes(q.Project); n > 0 {
-				values["{figures}"] = fmt.Sprintf(" (%s of %s, of which %s are held content, and %s more are needed)",
-					q.Used, q.Limit, phrase.Bytes(n), q.Adding)
+				v["{figures}"] = sentence.New("quota-figures-held",
+					"%s of %s, of which %s are held content, and %s more are needed", q.Used, q.Limit, phrase.Bytes(n), q.Adding)
 			}
 		}
 	}
 	if errors.As(err, &size) {
-		values["{figures}"] = " (" + size.What() + ")"
+		v["{figures}"] = sentence.Quote(size.What())
 	}
 	if errors.As(err, &incomplete) {
-		values["{figures}"] = " (" + incomplete.What + " is missing)"
+		v["{figures}"] = sentence.New("part-missing", "%s is missing", sentence.Quote(incomplete.What))
 	}
 	if damaged := new(DamagedError); errors.As(err, &damaged) {
-		values["{figures}"], values["{file}"] = fmt.Sprintf(" (%d of %d bytes)", damaged.Has, damaged.Named), BlobFile(damaged.Blob)
+		v["{figures}"] = sentence.New("damaged-figures", "%s of %s bytes", damaged.Has, damaged.Named)
+		v["{file}"] = BlobFile(damaged.Blob)
 	}
 	if errors.As(err, &taken) {
-		values["{owner}"], values["{there}"] = taken.Owner, taken.Name
+		v["{owner}"], v["{there}"] = taken.Owner, taken.Name
 	}
 	if errors.As(err, &tokens) {
-		values["{tokenService}"] = tokens.Service
+		v["{tokenService}"] = tokens.Service
 	}
 	if errors.As(err, &full) {
-		values["{storage}"] = fmt.Sprintf("%s, which has %s left", x.Config.Registry.Data, phrase.Bytes(full.Left))
+		v["{storage}"] = sentence.New("disk-left", "%s, which has %s left", x.Config.Registry.Data, phrase.Bytes(full.Left))
 	}
 	if noRoom, ok := errors.AsType[*NoRoomError](err); ok {
-		values["{lacks}"] = phrase.Bytes(noRoom.Lacks)
+		v["{lacks}"] = phrase.Bytes(noRoom.Lacks)
 	}
 	if older := transfer.OlderVersionOf(err); older != nil {
-		values["{older}"], values["{kind}"] = older.Site, older.What
+		v["{older}"], v["{kind}"] = older.Site, sentence.Quote(older.What)
 	}
 	if sites := transfer.SilentSites(err); len(sites) > 0 {
-		values["{silent}"] = strings.Join(sites, ", ")
+		v["{silent}"] = strings.Join(sites, ", ")
 	}
 	if sites := transfer.FailingSites(err); len(sites) > 0 {
-		values["{failing}"] = strings.Join(sites, ", ")
+		v["{failing}"] = strings.Join(sites, ", ")
 	}
 	if site := badSource(err); site != "" {
-		values["{source}"] = " " + site
+		v["{source}"] = " " + site
 	}
 	if strings.Contains(c.summary, "{said}") {
-		values["{said}"] = quote(err)
-	} else if c.Name == "content-invalid" && values["{figures}"] == "" {
-		values["{figures}"] = quote(err)
+		v["{said}"] = quote(err)
+	} else if c.Name == "content-invalid" && v["{figures}"] == nil {
+		v["{figures}"] = quote(err)
 	}
 }
 
@@ -305,9 +264,9 @@ func badSource(err error) string {
 // maxQuote bounds what a sentence quotes of an error, in bytes.
 const maxQuote = 120
 
-// quote returns, in brackets, what distinguishes an error from others with the same cause: the message of a registry
+// quote returns what distinguishes an error from others with the same cause: the message of a registry
 // without its error code, or the innermost error of a chain.
-func quote(err error) string {
+func quote(err error) *sentence.Sentence {
 	var (
 		e       *registry.Error
 		refusal *catalog.Refusal
@@ -334,11 +293,11 @@ func quote(err error) string {
 	default:
 		text = innermost(strings.TrimSuffix(wording.Error(err), ": "+registry.ErrInvalid.Error()))
 		if text == reconcile.ErrMalformed.Error() {
-			return "" // the summary says so
+			return nil // the summary says so
 		}
 	}
 	text = phrase.Clip(text, maxQuote)
-	return " (" + strings.TrimRight(text, ".") + ")"
+	return sentence.Quote(strings.TrimRight(text, "."))
 }
 
 // afterCode returns the first part of a message that says more than its error code.
@@ -363,19 +322,4 @@ func Short(text string) string {
 		return parts[0] + ": " + parts[len(parts)-1]
 	}
 	return text
-}
-
-// Reason returns why a pending ref is not delivered, in one sentence.
-func Reason(p *treev1.PendingRef) string {
-	return cmp.Or(p.GetTrouble().GetSummary(), Short(wording.FirstLine(p.GetReason())))
-}
-
-// PendingProblem returns the problem of a pending ref, with the error itself, or nil.
-func PendingProblem(p *treev1.PendingRef) *treev1.Trouble {
-	if p.GetTrouble() == nil {
-		return nil
-	}
-	t := proto.CloneOf(p.GetTrouble())
-	t.Error = p.GetReason()
-	return t
 }

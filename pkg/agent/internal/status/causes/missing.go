@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -85,10 +85,10 @@ func (x *Explainer) MissingCause() string {
 
 // ToCreate returns what a person must create, such as "repositories a, b and 3 more": everything that is known to be
 // missing, and in any case what a repository needs, if one is given.
-func (x *Explainer) ToCreate(cause, repo string, most int) string {
-	one, many, name := "repository", "repositories", x.Names.Rules.Name
+func (x *Explainer) ToCreate(cause, repo string, most int) *sentence.Sentence {
+	name := x.Names.Rules.Name
 	if cause == CauseNoProject {
-		one, many, name = "project", "projects", x.ProjectHere
+		name = x.ProjectHere
 	}
 	var names []string
 	if cause == x.MissingCause() {
@@ -103,8 +103,13 @@ func (x *Explainer) ToCreate(cause, repo string, most int) string {
 		names = append([]string{name(repo)}, slices.DeleteFunc(names,
 			func(n string) bool { return n == name(repo) })...)
 	}
-	if len(names) == 1 {
-		return one + " " + names[0]
+	switch {
+	case cause == CauseNoProject && len(names) == 1:
+		return sentence.New("project", "project %s", names[0])
+	case cause == CauseNoProject:
+		return sentence.New("projects", "projects %s", sentence.List(names, most))
+	case len(names) == 1:
+		return sentence.New("repository", "repository %s", names[0])
 	}
-	return many + " " + phrase.List(names, most)
+	return sentence.New("repositories", "repositories %s", sentence.List(names, most))
 }

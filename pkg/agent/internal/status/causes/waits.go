@@ -1,342 +1,255 @@
 package causes
 
 import (
-	"fmt"
 	"strings"
 	"time"
 
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"google.golang.org/protobuf/proto"
+
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/clock"
-	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// Reasons why a site does not show what the catalog has, though nothing failed.
-
-// New returns a problem with a cause, one sentence about it, and what a person does; the latter may be empty.
-func New(cause, summary, fix string) *treev1.Trouble {
-	t := &treev1.Trouble{Cause: cause, Summary: summary, Mend: fix}
-	if wider := widerCauses[cause]; wider != "" {
-		t.Cause, t.ExactCause = wider, cause
-	}
-	return t
-}
+// Reasons why a site does not show what the catalog has, though nothing failed. Those of rollouts are in releases.go.
 
 // ExplainDrift explains why a change that somebody made in the registry here is left alone. shown is the digest that
 // the tag has now; empty if it was deleted.
 func (x *Explainer) ExplainDrift(ref catalog.Ref, shown string) *treev1.Trouble {
 	if x.Config.Headquarters() && shown == "" {
-		return New(causeDrift, "it was deleted in that registry, and by publish.deletes such a deletion is not published",
-			fmt.Sprintf("run fanoutctl unpublish %s to delete it everywhere", ref))
+		return New(causeDrift,
+			sentence.New("deletion-unpublished",
+				"it was deleted in that registry, and by publish.deletes such a deletion is not published"),
+			sentence.New("fix-deletion-unpublished", "run fanoutctl unpublish %s to delete it everywhere", ref))
 	}
-	what := "changed"
+	summary := sentence.New("drift-changed", "the tag was changed there, and drift is set to report")
 	if shown == "" {
-		what = "deleted"
+		summary = sentence.New("drift-deleted", "the tag was deleted there, and drift is set to report")
 	}
-	return New(causeDrift, "the tag was "+what+" there, and drift is set to report",
-		"set drift to repair in the Group document for "+x.Config.Group+", or, if the configuration of its agents sets it, change that and restart them")
+	return New(causeDrift, summary, sentence.New("fix-drift", "set drift to repair in the Group document for %s, or, if the "+
+		"configuration of its agents sets it, change that and restart them", x.Config.Group))
+}
+
+// DifferenceAccepted explains a change in a registry that the settings accept.
+func DifferenceAccepted() *treev1.Trouble {
+	return New(CauseAccepted, sentence.New("drift-accepted", "the tag was changed there, and drift is set to accept"),
+		sentence.New("fix-drift-accepted", "set drift to repair in the Group document for the group, or, if the "+
+			"configuration of its agents sets it, change that and restart them"))
+}
+
+// NotSelected is the reason of a tag that a group does not subscribe to.
+func NotSelected(group, tag string) *sentence.Sentence {
+	return sentence.New("not-selected", "subscribe.tags of %s does not select the tag %s", group, tag)
 }
 
 // Expired explains why a site need not have a tag. everywhere is false if only its own registry has deleted the tag.
 func Expired(ref catalog.Ref, everywhere bool) *treev1.Trouble {
 	if everywhere {
-		return New(CauseExpired, "headquarters has deleted the tag, so only the sites that have the image keep it",
-			fmt.Sprintf("to deliver it again, push it, or run fanoutctl undo %s", ref))
+		return New(CauseExpired,
+			sentence.New("expired", "headquarters has deleted the tag, so only the sites that have the image keep it"),
+			sentence.New("fix-expired", "to deliver it again, push it, or run fanoutctl undo %s", ref))
 	}
-	return New(CauseExpired, "that registry has deleted the tag, and other sites still get the image",
-		fmt.Sprintf("to get it back there, run fanoutctl deletions restore %s", ref))
+	return New(CauseExpired,
+		sentence.New("expired-there", "that registry has deleted the tag, and other sites still get the image"),
+		sentence.New("fix-expired-there", "to get it back there, run fanoutctl deletions restore %s", ref))
 }
+
+// maxPurgeNames bounds the names in the explanation of a purge.
+const maxPurgeNames = 5
 
 // PurgeBlocked explains that tags which a purge does not delete need its image.
 func PurgeBlocked(tags []string) *treev1.Trouble {
-	return New(causePurge, "the image stays, since other tags in that registry need it: "+phrase.List(tags, 5),
-		"delete these tags in the site's registry, or purge them if they are published")
+	return New(causePurge,
+		sentence.New("purge-blocked", "the image stays, since other tags in that registry need it: %s",
+			sentence.List(tags, maxPurgeNames)),
+		sentence.New("fix-purge-blocked", "delete these tags in the site's registry, or purge them if they are published"))
 }
 
 // PurgeShared explains that other images have manifests of a purged one.
 func PurgeShared(images []string) *treev1.Trouble {
-	return New(causePurge, "the image or a part of it stays, since these have it, too: "+phrase.List(images, 5),
-		"purge each of them, or delete it in the site's registry if it was never published: fanoutctl unpublish "+
-			images[0]+" --purge")
+	return New(causePurge,
+		sentence.New("purge-shared", "the image or a part of it stays, since these have it, too: %s",
+			sentence.List(images, maxPurgeNames)),
+		sentence.New("fix-purge-shared", "purge each of them, or delete it in the site's registry if it was never "+
+			"published: fanoutctl unpublish %s --purge", images[0]))
 }
 
 // PurgePartStays explains that a purged image is deleted, except for the manifests that published refs need.
 func PurgePartStays(refs []string) *treev1.Trouble {
-	return New(causePurge, "the image is deleted, except for the manifests that these have, too: "+phrase.List(refs, 5),
-		"if those manifests must go too, purge each of them: fanoutctl unpublish "+refs[0]+" --purge")
+	return New(causePurge,
+		sentence.New("purge-part-stays", "the image is deleted, except for the manifests that these have, too: %s",
+			sentence.List(refs, maxPurgeNames)),
+		sentence.New("fix-purge-part-stays",
+			"if those manifests must go too, purge each of them: fanoutctl unpublish %s --purge", refs[0]))
 }
 
 // PurgeReferenced explains that an index, which the agent can't find, keeps a manifest of a purged image.
 func PurgeReferenced(repo string) *treev1.Trouble {
-	return New(causePurge, "the image or a part of it stays, since an index without a tag names it",
-		"delete the artifacts without a tag of "+repo+" in the site's registry")
+	return New(causePurge,
+		sentence.New("purge-referenced", "the image or a part of it stays, since an index without a tag names it"),
+		sentence.New("fix-purge-referenced", "delete the artifacts without a tag of %s in the site's registry", repo))
 }
 
 // PurgeIgnored explains that a registry accepts a deletion, and does not carry it out.
 func PurgeIgnored() *treev1.Trouble {
-	return New(causePurge, "the registry still serves a manifest that it has deleted",
-		"clear the cache of the registry, or of a proxy in front of it")
+	return New(causePurge, sentence.New("purge-ignored", "the registry still serves a manifest that it has deleted"),
+		sentence.New("fix-purge-ignored", "clear the cache of the registry, or of a proxy in front of it"))
 }
 
 // PurgeUnknown explains that a site only deletes the tag of a purge.
 func PurgeUnknown(site string) *treev1.Trouble {
-	return New(CauseOlder, "the image stays, since the agent there, or one above it, is too old to purge",
-		"upgrade the agent of "+site+", and those above it")
+	return New(CauseOlder,
+		sentence.New("purge-unknown", "the image stays, since the agent there, or one above it, is too old to purge"),
+		sentence.New("fix-purge-unknown", "upgrade the agent of %s, and those above it", site))
 }
 
-// Shadow explains a tag that a site in shadow mode leaves as it is.
-func Shadow(would, why string) *treev1.Trouble {
-	return New(causeShadow, "the site is in shadow mode; otherwise it "+would+": "+why,
-		"when all is as you want it, take the repositories over with 'fanoutctl harbor cutover'")
+// Upgrade is the advice for a site whose version is too old.
+func Upgrade(site string) *sentence.Sentence {
+	return sentence.New("fix-older-version", "upgrade the agent of %s", site)
+}
+
+// Shadow explains a tag that a site in shadow mode leaves as it is. why is the reason of the decision.
+func Shadow(would *sentence.Sentence, why string) *treev1.Trouble {
+	return New(causeShadow,
+		sentence.New("shadow-mode", "the site is in shadow mode; otherwise it %s: %s", would, sentence.Quote(why)),
+		sentence.New("fix-shadow-mode", "when all is as you want it, take the repositories over with 'fanoutctl harbor cutover'"))
+}
+
+// Would returns what a site in shadow mode would do to make a tag show a digest, or none.
+func Would(digest string) *sentence.Sentence {
+	if digest == "" {
+		return sentence.New("would-delete", "would delete the tag")
+	}
+	return sentence.New("would-deliver", "would deliver %s", digest)
 }
 
 // IsShadow reports whether a tag is left as it is because of the shadow mode.
 func IsShadow(t *treev1.Trouble) bool { return t.GetExactCause() == causeShadow }
 
-// DifferenceAccepted explains a change in a registry that the settings accept.
-func DifferenceAccepted() *treev1.Trouble {
-	return New(CauseAccepted, "the tag was changed there, and drift is set to accept",
-		"set drift to repair in the Group document for the group, or, if the configuration of its agents sets it, change that and restart them")
-}
-
 // SignatureHeld explains a signature that a registry has collected with its image.
 func SignatureHeld() *treev1.Trouble {
-	return New(CauseAccepted, "the signature was deleted with its image, and comes back with it", "")
+	return New(CauseAccepted,
+		sentence.New("signature-held", "the signature was deleted with its image, and comes back with it"), nil)
 }
 
-// Held explains why a group does not show the newest release of a record yet.
-func Held(raw *catalogv1.Record) *treev1.Trouble {
-	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
-	if id == "" {
-		return New(causePromotion, "it has not been promoted yet, or it was rolled back; its content is there",
-			"run fanoutctl why at an agent of headquarters, which knows more")
-	}
-	return New(CauseWave, "it waits for a wave of rollout "+id+"; its content is there",
-		"run fanoutctl rollout show "+id+" to see what the rollout waits for")
+// SignatureMissing returns the reason of an image whose signature has a tag of its own, and is not delivered.
+func SignatureMissing(tag string, why *sentence.Sentence) *sentence.Sentence {
+	return sentence.New("signature-missing", "its signature %s is missing: %s", tag, why)
 }
 
-// Advice says how the newest release of a record comes to the groups that did not get it.
-type Advice struct {
-	Text string
-	// Promotes means that Text advises to promote the same image again.
-	Promotes bool
-}
-
-// missed returns the problem of a group that a rollout will not reach.
-func missed(summary string, a Advice) *treev1.Trouble {
-	t := New(CauseWave, summary, a.Text)
-	t.Promotes = a.Promotes
-	return t
-}
-
-// NoWave explains, at headquarters, why a group does not show the newest release of a record: the plan leaves it out. again is
-// how the release comes to the group.
-func NoWave(r *catalogv1.Rollout, again Advice) *treev1.Trouble {
-	again.Text = "add the group to a wave of the plan, then " + again.Text
-	return missed(fmt.Sprintf("its group is in no wave of rollout %s; its content is there", r.GetId()), again)
-}
-
-// LeftOut explains, at headquarters, why a group does not show the newest release of a record: it was skipped or failed, and
-// the rollout went on.
-func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, again func() Advice) *treev1.Trouble {
-	summary := fmt.Sprintf("rollout %s left out its group; its content is there", r.GetId())
-	if g.GetReason() != "" {
-		summary = fmt.Sprintf("rollout %s left out its group: %s; its content is there", r.GetId(), g.GetReason())
-	}
-	if !catalog.Ended(r) && g.GetWave() >= r.GetWave() {
-		return New(CauseWave, summary, fmt.Sprintf("run fanoutctl rollout retry %s %s", r.GetId(), g.GetGroup()))
-	}
-	return missed(summary, again())
-}
-
-// Behind explains, at headquarters, why a group does not show the newest release of a record: another rollout, which took over a
-// part of this one, comes first.
-func Behind(r, first *catalogv1.Rollout) *treev1.Trouble {
-	return New(CauseWave, fmt.Sprintf("it waits for rollout %s, which took over a part of rollout %s, and is %s; its content is there",
-		first.GetId(), r.GetId(), first.GetPhase()), "run fanoutctl rollout show "+first.GetId()+" to see what the rollout waits for")
-}
-
-// WaveEnded explains, at headquarters, why a group does not show the newest release of a record: its rollout ended before
-// the group's wave. r is nil if it is not stored whole any more.
-func WaveEnded(id string, r *catalogv1.Rollout, again func() Advice) *treev1.Trouble {
-	if r == nil {
-		return missed(fmt.Sprintf("rollout %s ended before it got there; its content is there", id), again())
-	}
-	back := ""
-	if !r.GetSettled() {
-		back = ", or run fanoutctl rollout rollback " + r.GetId()
-	}
-	if catalog.RefusedBy(r) != nil {
-		t := Undone(r)
-		t.Mend += back
-		return t
-	}
-	t := missed(fmt.Sprintf("rollout %s, which is %s, ended before it got there; its content is there", r.GetId(),
-		r.GetPhase()), again())
-	t.Mend += back
-	return t
-}
-
-// Undone explains, at headquarters, that a group does not get the image of a rollout, since it was rolled back or refused by a gate.
-func Undone(r *catalogv1.Rollout) *treev1.Trouble {
-	return New(causeBack, "its newest image was "+catalog.DescribeFault(r), "push a fixed image and promote that")
-}
-
-// HeldFor explains, at headquarters, what a site waits for that gets an image only with a promotion. back is the rollout that
-// was rolled back with the image, or whose gate refused it; nil: there is none. It returns other problems unchanged.
-func HeldFor(t *treev1.Trouble, ref catalog.Ref, back *catalogv1.Rollout) *treev1.Trouble {
-	promotes := Exact(t) == causePromotion || t.GetPromotes()
-	switch {
-	case back != nil && promotes:
-		return Undone(back)
-	case Exact(t) == causePromotion:
-		return New(causePromotion, "it has not been promoted yet; its content is there", "run fanoutctl promote "+ref.String())
-	}
-	return t
-}
-
-// UnderRollout explains why a change at headquarters is not published: what happened to the ref, such as "pushed here".
-func UnderRollout(what string) *treev1.Trouble {
-	return New(causeRollout, "it was "+what+" while a rollout changes it", "wait for the end of the rollout")
-}
-
-// Frozen explains why a freeze keeps a tag as it is.
-func Frozen(f *catalogv1.Freeze, until time.Time) *treev1.Trouble {
-	return New(CauseFrozen, "its tag is frozen "+DescribeFreeze(f, until),
-		fmt.Sprintf("to end the freeze sooner, run fanoutctl thaw %s at an agent of %[1]s or above it", f.GetGroup()))
-}
-
-// FrozenBack adds, at headquarters, how a frozen site loses an image that was rolled back. It returns other problems
-// unchanged.
-func FrozenBack(t *treev1.Trouble, back *catalogv1.Rollout) *treev1.Trouble {
-	undone := catalog.UndoneOf(back)
-	if t.GetCause() != CauseFrozen || undone == nil || undone.GetFrozen() != nil {
-		return t
-	}
-	return New(CauseFrozen, t.GetSummary()+"; the site keeps an image that was "+catalog.DescribeUndone(undone),
-		fmt.Sprintf("to take it back there, too, run fanoutctl rollout rollback %s --frozen", back.GetId()))
-}
-
-// DescribeFrozen describes the freeze of a group with its exceptions.
-func DescribeFrozen(f *catalogv1.Freeze) string {
-	text := "frozen " + DescribeFreeze(f, f.GetUntil().AsTime())
-	for i, x := range f.GetExceptions() {
-		if i == 0 {
-			text += ", except for images that were rolled back: "
-		} else {
-			text += ", "
-		}
-		text += "rollout " + x.GetRollout() + " by " + x.GetBy()
-		if x.GetReason() != "" {
-			text += " (" + x.GetReason() + ")"
-		}
-	}
-	return text
-}
-
-// DescribeFreeze returns in which group something was frozen, by whom, until when and why.
-func DescribeFreeze(f *catalogv1.Freeze, until time.Time) string {
-	text := "in " + f.GetGroup()
-	if f.GetBy() != "" {
-		text += " by " + f.GetBy()
-	}
-	text += " until " + until.UTC().Format(time.RFC3339)
-	if f.GetReason() != "" {
-		text += " (" + f.GetReason() + ")"
-	}
-	return text
-}
-
-// MovesTogether explains why a tag waits for other refs of its rollout.
-func MovesTogether() *treev1.Trouble {
-	return New(causeTogether, "its tag changes together with other refs of the rollout, which are not ready there",
-		"run fanoutctl why for the other refs of the rollout")
-}
+// Queued is the reason of a ref that waits, if no other is known.
+func Queued() *sentence.Sentence { return sentence.New("queued", "it is queued there") }
 
 // SharedStorage explains why a site leaves a delivery to another one.
 func SharedStorage(deliverer string) *treev1.Trouble {
-	t := New(causeShared, deliverer+" delivers to the storage that this site shares with it", "")
+	t := New(causeShared,
+		sentence.New("shared-storage", "%s delivers to the storage that this site shares with it", deliverer), nil)
 	t.Deliverer = deliverer
 	return t
 }
 
 // Witness explains why nothing is delivered to a witness.
 func Witness() *treev1.Trouble {
-	return New(causeWitness, "it is a witness: it has no registry", "")
+	return New(causeWitness, sentence.New("witness", "it is a witness: it has no registry"), nil)
+}
+
+// Stop returns the error with which a budget stops transfers. The error crosses links, and Stopped reads it.
+func Stop(why *treev1.Trouble, until time.Time) transfer.StoppedError {
+	// Encoding fails only for invalid text. The plain texts are enough then.
+	encoded, _ := proto.Marshal(&treev1.Trouble{SummarySentence: why.GetSummarySentence(), MendSentence: why.GetMendSentence()})
+	return transfer.StoppedError{Reason: why.GetSummary(), Fix: why.GetMend(), Sentences: string(encoded), Until: until}
+}
+
+// Stopped explains why a ref waits for a budget.
+func Stopped(stop transfer.StoppedError) *treev1.Trouble {
+	sent := &treev1.Trouble{}
+	if err := proto.Unmarshal([]byte(stop.Sentences), sent); err != nil {
+		sent = nil
+	}
+	return New(CauseBudget, sentence.Of(stop.Reason, sent.GetSummarySentence()), sentence.Of(stop.Fix, sent.GetMendSentence()))
 }
 
 // DeletionWaits explains why a ref that is gone from a registry of headquarters still exists elsewhere.
 func DeletionWaits(ref catalog.Ref) *treev1.Trouble {
-	return New(causeDeletion, "it disappeared from that registry with many others, and the deletion waits for approval",
-		fmt.Sprintf("run fanoutctl deletions restore %s to get it back, or fanoutctl deletions allow %s to delete "+
-			"it everywhere", ref, ref))
+	return New(causeDeletion,
+		sentence.New("deletion-waits",
+			"it disappeared from that registry with many others, and the deletion waits for approval"),
+		sentence.New("fix-deletion-waits", "run fanoutctl deletions restore %s to get it back, or fanoutctl deletions "+
+			"allow %s to delete it everywhere", ref, ref))
 }
 
 // SubscriptionWaits explains why a changed subscription waits. It returns nil if nothing would be lost.
 func SubscriptionWaits(l *desired.Loss) *treev1.Trouble {
-	var summary string
+	var summary *sentence.Sentence
 	switch {
 	case l == nil:
 		return nil
 	case len(l.Emptied) > 0:
-		summary = fmt.Sprintf("the changed subscription waits for approval, because it would remove all tags of "+
-			"repositories such as %s", strings.Join(l.Emptied, ", "))
+		summary = sentence.New("subscription-empties", "the changed subscription waits for approval, because it would "+
+			"remove all tags of repositories such as %s", strings.Join(l.Emptied, ", "))
 	case l.Tags > 0:
-		summary = fmt.Sprintf("the changed subscription waits for approval, because it would remove %d tags, which is "+
-			"more than half of all", l.Tags)
+		summary = sentence.New("subscription-removes-tags", "the changed subscription waits for approval, because it "+
+			"would remove %s tags, which is more than half of all", l.Tags)
 	default:
-		summary = fmt.Sprintf("the changed subscription waits for approval, because it would remove the live release %s",
-			l.Live)
+		summary = sentence.New("subscription-removes-live", "the changed subscription waits for approval, because it "+
+			"would remove the live release %s", l.Live)
 	}
 	if l.Central {
-		return New(CauseSubscription, summary, fmt.Sprintf("correct the Group documents and apply them again, or allow the "+
-			"change with fanoutctl apply --allow-removals or with fanoutctl deletions allow --group %s; until then the "+
-			"earlier values apply", l.Group))
+		return New(CauseSubscription, summary, sentence.New("fix-subscription-documents", "correct the Group documents and "+
+			"apply them again, or allow the change with fanoutctl apply --allow-removals or with fanoutctl deletions "+
+			"allow --group %s; until then the earlier values apply", l.Group))
 	}
-	return New(CauseSubscription, summary, fmt.Sprintf("correct subscribe.tags and subscribe.keep at all members and "+
-		"restart them, or allow the change with fanoutctl deletions allow --group %s; until then the earlier values apply",
-		l.Group))
+	return New(CauseSubscription, summary, sentence.New("fix-subscription-configuration", "correct subscribe.tags and "+
+		"subscribe.keep at all members and restart them, or allow the change with fanoutctl deletions allow --group %s; "+
+		"until then the earlier values apply", l.Group))
 }
 
 // Withheld explains why nothing new reaches a group that is attached to a parent.
 func Withheld(parent string) *treev1.Trouble {
-	return New(CauseWithheld, parent+" passes on nothing new that headquarters signed",
-		"check the agents of "+parent+", trust.key at headquarters, and the clocks")
+	return New(CauseWithheld, sentence.New("news-withheld", "%s passes on nothing new that headquarters signed", parent),
+		sentence.New("fix-news-withheld", "check the agents of %s, trust.key at headquarters, and the clocks", parent))
 }
 
 // Cloned is the problem of a site that two agents claim to be. reason names them.
 func Cloned(reason string) *treev1.Trouble {
-	return New(CauseCloned, reason, "stop the agent that is the copy; if it should be another site, "+
-		"let it join under a new name with an empty dataDir")
+	return New(CauseCloned, sentence.Quote(reason), sentence.New("fix-site-cloned", "stop the agent that is the copy; "+
+		"if it should be another site, let it join under a new name with an empty dataDir"))
 }
 
 // OtherHistory is the problem of a group whose catalog is not in the history of the one here.
 func OtherHistory(group string) *treev1.Trouble {
 	return New(CauseForeign,
-		group+" has the catalog of another history, so it is not known here what its sites show",
-		"if this is the right headquarters, run fanoutctl epoch accept at an agent of "+group+"; see docs/operations.md")
+		sentence.New("foreign-epoch",
+			"%s has the catalog of another history, so it is not known here what its sites show", group),
+		sentence.New("fix-foreign-epoch",
+			"if this is the right headquarters, run fanoutctl epoch accept at an agent of %s; see docs/operations.md", group))
 }
 
 // LogNeeded is the problem of a member whose raft log is damaged, and can't be had again.
 func LogNeeded(site string) *treev1.Trouble {
-	return New(CauseLogDamaged, "the raft log of "+site+" is damaged, and its group can't do without it",
-		"follow the section 'Damaged files' of docs/operations.md")
+	return New(CauseLogDamaged,
+		sentence.New("raft-log-damaged", "the raft log of %s is damaged, and its group can't do without it", site),
+		sentence.New("fix-raft-log-damaged", "follow the section 'Damaged files' of docs/operations.md"))
 }
 
 // NewerData is the problem of an agent that has found data of a newer version.
 func NewerData(site string) *treev1.Trouble {
-	return New(CauseNewerData, site+" has data of a newer version; upgrade its agent",
-		"install the newer version, or follow the section 'Go back to an earlier version' of docs/upgrade.md")
+	return New(CauseNewerData, sentence.New("newer-data", "%s has data of a newer version; upgrade its agent", site),
+		sentence.New("fix-newer-data",
+			"install the newer version, or follow the section 'Go back to an earlier version' of docs/upgrade.md"))
 }
 
 // StateDiffers is the problem of a member whose catalog differs from that of the others.
 func StateDiffers(site string) *treev1.Trouble {
-	return New(CauseStateDiffers, "the state of "+site+" differs from that of the other members",
-		"stop the agent of "+site+", move 'raft' and 'store' out of its dataDir, and start it again")
+	return New(CauseStateDiffers,
+		sentence.New("state-differs", "the state of %s differs from that of the other members", site),
+		sentence.New("fix-state-differs",
+			"stop the agent of %s, move 'raft' and 'store' out of its dataDir, and start it again", site))
 }
 
 // Clock is the problem of a site that does not believe its clock.
@@ -353,15 +266,22 @@ func Clock(site string, d *clock.Doubt) *treev1.Trouble {
 		sign = "-"
 	}
 	if d.Blamed {
-		return New(causeClock, fmt.Sprintf("the clock of %s is wrong by %s, compared with that of %s", site, sign+wording.Days(by), d.RefutedBy),
-			fmt.Sprintf("synchronise the clock of %s with NTP; if it is right, run fanoutctl clock accept there, and check that of %s",
-				site, d.RefutedBy))
+		return New(causeClock,
+			sentence.New("clock-wrong", "the clock of %s is wrong by %s, compared with that of %s",
+				site, sign+wording.Days(by), d.RefutedBy),
+			sentence.New("fix-clock-wrong", "synchronise the clock of %s with NTP; if it is right, run fanoutctl clock "+
+				"accept there, and check that of %s", site, d.RefutedBy))
 	}
 	if d.RefutedBy != "" {
-		return New(causeClock, fmt.Sprintf("the clocks of %s and %s differ by %s, and either may be wrong", site, d.RefutedBy, wording.Days(by)),
-			fmt.Sprintf("check the date at %s and at %s: synchronise the wrong clock with NTP, and then run fanoutctl clock accept there",
-				site, d.RefutedBy))
+		return New(causeClock,
+			sentence.New("clocks-differ", "the clocks of %s and %s differ by %s, and either may be wrong",
+				site, d.RefutedBy, wording.Days(by)),
+			sentence.New("fix-clocks-differ", "check the date at %s and at %s: synchronise the wrong clock with NTP, and "+
+				"then run fanoutctl clock accept there", site, d.RefutedBy))
 	}
-	return New(causeClock, fmt.Sprintf("the clock of %s differs by %s from the last time that it knew, and no other agent has confirmed it",
-		site, sign+wording.Days(by)), "check the date at "+site+": correct it if it is wrong, and run fanoutctl clock accept there if it is right")
+	return New(causeClock,
+		sentence.New("clock-unconfirmed", "the clock of %s differs by %s from the last time that it knew, and no other "+
+			"agent has confirmed it", site, sign+wording.Days(by)),
+		sentence.New("fix-clock-unconfirmed", "check the date at %s: correct it if it is wrong, and run fanoutctl clock "+
+			"accept there if it is right", site))
 }

@@ -97,7 +97,7 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 				"issued while the clock of headquarters was ahead: correct that one, and wait until the certificate is renewed or begins")
 		}
 		if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
-			own = Fail("certificate", err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site))
+			own = Fail("certificate", err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site).GetText())
 		}
 		out = append(out, own, checkCertificate(notice.Authority, "certificate authority", t.CA, now))
 	}

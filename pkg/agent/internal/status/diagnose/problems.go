@@ -8,6 +8,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -65,7 +66,7 @@ var stopsRecords = []string{"disk-full", "disk-error", "raft-log"}
 func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
 	for _, p := range w.Overview.ProblemsAt(h.GetGroup(), h.GetSite(), h.GetRoot()) {
 		if slices.Contains(stopsRecords, p.Cause) {
-			return causes.New(p.Cause, p.Subject.Site+": "+p.Summary, p.Fix)
+			return causes.New(p.Cause, sentence.Colon(p.Subject.Site, sentence.Quote(p.Summary)), sentence.Quote(p.Fix))
 		}
 	}
 	return nil

@@ -25,7 +25,7 @@ func (d *Doctor) checkPulls() []Check {
 		if p.GetState() == refs.Failed {
 			c.State = CheckFail
 		}
-		if text := causes.Reason(p); !slices.Contains(texts, text) { // the refs of a set have the same one
+		if text := causes.Reason(p).GetText(); !slices.Contains(texts, text) { // the refs of a set have the same one
 			if n++; n <= overview.MaxPushesNamed {
 				texts, c.Fix = append(texts, text), p.GetTrouble().GetMend()
 			}

@@ -179,7 +179,7 @@ func (d *Doctor) pushMissing(ctx context.Context, name string, err error) Check 
 }
 
 func (d *Doctor) fixMissing(repo string) string {
-	return "create " + d.Explainer.ToCreate(d.Explainer.MissingCause(), repo, keeper.MaxSearched) + " in " + d.Explainer.Address
+	return "create " + d.Explainer.ToCreate(d.Explainer.MissingCause(), repo, keeper.MaxSearched).GetText() + " in " + d.Explainer.Address
 }
 
 // CheckMissing lists what a person must create, unless the check of a push has done so.
@@ -280,7 +280,7 @@ func (d *Doctor) CheckPushes() Check {
 	for _, id := range ids[:min(len(ids), overview.MaxPushesNamed)] {
 		p := proto.CloneOf(pending[id])
 		p.Site = d.Config.Site
-		texts = append(texts, id+": "+overview.DescribePush(p))
+		texts = append(texts, id+": "+overview.DescribePush(p).GetText())
 		if fix := p.GetTrouble().GetMend(); fix != "" && !slices.Contains(fixes, fix) {
 			fixes = append(fixes, fix)
 		}

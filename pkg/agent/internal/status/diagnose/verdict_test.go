@@ -12,6 +12,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
@@ -67,7 +68,7 @@ func TestVerdict(t *testing.T) {
 		{"never-heard", func(_, _, sz *adminv1.WhyHop) {
 			sz.Live, sz.Away, sz.LastContact = false, "no report since gd-b became root of hq/gd at 08:00:00 UTC", nil
 			sz.Revision = 0
-			missing(sz, "unknown", overview.NoReport("sz-a", false, "start it"))
+			missing(sz, "unknown", overview.NoReport("sz-a", false, sentence.Quote("start it")))
 		}},
 		{"below-a-silent-group", func(_, gd, sz *adminv1.WhyHop) {
 			gd.Live, gd.Away, gd.LastContact = false, "no contact with the root of hq/gd", ago(time.Minute)
@@ -78,7 +79,7 @@ func TestVerdict(t *testing.T) {
 			gd.Live, gd.Away, gd.LastContact, gd.Revision = false, "no report yet since hq-b became root of hq 4s ago", nil, 0
 			gd.ReportExpected = true
 			missing(gd, "unknown", nil)
-			missing(sz, "unknown", overview.NoReport("sz-a", true, "start it"))
+			missing(sz, "unknown", overview.NoReport("sz-a", true, sentence.Quote("start it")))
 			sz.Live, sz.Away, sz.LastContact, sz.Revision = false, gd.Away, nil, 0
 		}},
 		{"delivered-unseen", func(_, _, sz *adminv1.WhyHop) {
@@ -145,17 +146,20 @@ func TestVerdict(t *testing.T) {
 		}},
 		{"witness", func(_, _, sz *adminv1.WhyHop) { missing(sz, "witness", causes.Witness()) }},
 		{"not-subscribed", func(_, gd, sz *adminv1.WhyHop) {
-			missing(sz, "unsubscribed", causes.New(causes.CauseUnsubscribed, "hq/gd does not subscribe to team/app", "add it"))
+			missing(sz, "unsubscribed", causes.New(causes.CauseUnsubscribed, sentence.Quote("hq/gd does not subscribe to team/app"), sentence.Quote("add it")))
 			gd.Revision, sz.Revision = 2, 2
 		}},
 		{"unheard", func(_, _, sz *adminv1.WhyHop) {
-			missing(sz, "unknown", overview.NoReport("sz-a", true, "start it"))
+			missing(sz, "unknown", overview.NoReport("sz-a", true, sentence.Quote("start it")))
 		}},
 		{"changed-just-now", func(_, _, sz *adminv1.WhyHop) {
 			sz.Digest = "sha256:" + strings.Repeat("2", 64)
-			sz.Reason = status.DescribeChange(sz.Digest)
+			sz.Reason, sz.ReasonSentence = sentence.Fields(status.DescribeChange(sz.Digest))
 		}},
-		{"lost-just-now", func(_, _, sz *adminv1.WhyHop) { sz.Digest, sz.Reason = "", status.DescribeChange("") }},
+		{"lost-just-now", func(_, _, sz *adminv1.WhyHop) {
+			sz.Digest = ""
+			sz.Reason, sz.ReasonSentence = sentence.Fields(status.DescribeChange(""))
+		}},
 		{"deleted-at-headquarters", func(_, _, sz *adminv1.WhyHop) {
 			missing(sz, "drifted", (&causes.Explainer{Config: &config.Config{Group: "hq"}}).ExplainDrift(ref, ""))
 		}},
@@ -163,7 +167,9 @@ func TestVerdict(t *testing.T) {
 		{"deletion-waits", func(_, _, sz *adminv1.WhyHop) { missing(sz, "drifted", causes.DeletionWaits(ref)) }},
 		{"moves-together", func(_, _, sz *adminv1.WhyHop) { missing(sz, "held", causes.MovesTogether()) }},
 		{"shared-storage", func(_, _, sz *adminv1.WhyHop) { missing(sz, "waiting", causes.SharedStorage("sz-b")) }},
-		{"under-rollout", func(_, _, sz *adminv1.WhyHop) { missing(sz, "drifted", causes.UnderRollout("pushed here")) }},
+		{"under-rollout", func(_, _, sz *adminv1.WhyHop) {
+			missing(sz, "drifted", causes.UnderRollout(sentence.Quote("pushed here")))
+		}},
 		{"newer-tags-kept", func(_, _, sz *adminv1.WhyHop) { missing(sz, "unsubscribed", notKept("hq/gd/sz")) }},
 		{"no-platform", func(_, _, sz *adminv1.WhyHop) {
 			wants, _ := registry.ParsePlatforms([]string{"linux/arm64", "linux/riscv64"})

@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -154,11 +155,15 @@ func (w *Why) compareRegistry(ctx context.Context, h *adminv1.WhyHop, ref catalo
 		h.Trouble, h.Reason = w.Explainer.Explain(ref, err), wording.Error(err)
 	} else {
 		r := trust.Receipt{Revision: raw.GetRevision(), Digest: v.Want, Asked: true, Shown: shown}
+		var refused *treev1.Trouble
 		if refusal != nil && v.State == states.Delivered {
-			t := w.Explainer.Explain(ref, refusal)
-			r.Shown, r.Refusal, r.Fix = "", t.GetSummary(), t.GetMend()
+			refused = w.Explainer.Explain(ref, refusal)
+			r.Shown, r.Refusal, r.Fix = "", refused.GetSummary(), refused.GetMend()
 		}
 		w.confirm(h, raw, v.Digest, r)
+		if refused != nil && causes.IsPullRule(h.GetTrouble()) { // a receipt has only the plain texts
+			h.Trouble = causes.New(causes.Exact(h.GetTrouble()), causes.Summary(refused), causes.Fix(refused))
+		}
 	}
 	if err == nil && (shown != v.Want || refusal != nil) && states.Of(h) != states.Expired {
 		w.Compare(ref)
@@ -184,9 +189,9 @@ func (w *Why) confirm(h *adminv1.WhyHop, raw *catalogv1.Record, expected string,
 	status.Confirm(s, raw, r, w.Config.Group)
 	h.State, h.Digest, h.Trouble = s.GetState(), s.GetDigest(), s.GetTrouble()
 	if h.Trouble == nil && states.Of(h) == states.Waiting {
-		h.Trouble = causes.New("", s.GetReason(), "")
+		h.Trouble = causes.New("", causes.ReasonField(s), nil)
 	} else if h.Trouble == nil {
-		h.Reason = s.GetReason()
+		h.Reason, h.ReasonSentence = s.GetReason(), s.GetReasonSentence()
 	}
 }
 
@@ -213,7 +218,8 @@ func (w *Why) addRegistryProblem(h *adminv1.WhyHop, ref catalog.Ref) {
 
 func waitForRecord(h *adminv1.WhyHop) {
 	h.State = string(states.Waiting)
-	h.Trouble = causes.New(causes.CauseRecord, h.GetGroup()+" has not received the record yet", "")
+	h.Trouble = causes.New(causes.CauseRecord,
+		sentence.New("record-not-received", "%s has not received the record yet", h.GetGroup()), nil)
 }
 
 // waitHere is waitForRecord for this site's group.
@@ -228,11 +234,13 @@ func (w *Why) waitHere(h *adminv1.WhyHop) {
 func (w *Why) whyNotKept(group string, ref catalog.Ref) *treev1.Trouble {
 	switch {
 	case !w.Desired.SelectedAt(group, ref):
-		return causes.New(causes.CauseUnsubscribed, fmt.Sprintf("subscribe.tags of %s does not select the tag %s", group, ref.Tag),
-			fmt.Sprintf("change subscribe.tags in the Group document for %s, or, if the configuration of its agents sets it, change that and restart them", group))
+		return causes.New(causes.CauseUnsubscribed, causes.NotSelected(group, ref.Tag),
+			sentence.New("fix-not-selected", "change subscribe.tags in the Group document for %s, or, if the "+
+				"configuration of its agents sets it, change that and restart them", group))
 	case catalog.SignedDigest(ref.Tag) != "":
-		return causes.New(causes.CauseNotKept, fmt.Sprintf("%s does not keep the image that this tag signs", group),
-			fmt.Sprintf("pin the image, or change subscribe.keep or subscribe.tags of %s", group))
+		return causes.New(causes.CauseNotKept,
+			sentence.New("signed-not-kept", "%s does not keep the image that this tag signs", group),
+			sentence.New("fix-signed-not-kept", "pin the image, or change subscribe.keep or subscribe.tags of %s", group))
 	}
 	return notKept(group)
 }
@@ -240,12 +248,13 @@ func (w *Why) whyNotKept(group string, ref catalog.Ref) *treev1.Trouble {
 // notKept explains why a group does not show a tag that is too old.
 func notKept(group string) *treev1.Trouble {
 	return causes.New(causes.CauseNotKept,
-		group+" keeps only the newest tags of the repository, and this is not one of them",
-		"pin or promote the image, or raise subscribe.keep of "+group+"; a site that has the tag serves it until newer ones have arrived")
+		sentence.New("newer-tags-kept", "%s keeps only the newest tags of the repository, and this is not one of them", group),
+		sentence.New("fix-newer-tags-kept", "pin or promote the image, or raise subscribe.keep of %s; a site that has the "+
+			"tag serves it until newer ones have arrived", group))
 }
 
 func setPending(h *adminv1.WhyHop, p *treev1.PendingRef) {
-	h.State, h.Digest, h.Reason = p.GetState(), p.GetDigest(), p.GetReason()
+	h.State, h.Digest, h.Reason, h.ReasonSentence = p.GetState(), p.GetDigest(), p.GetReason(), p.GetReasonSentence()
 	h.Since, h.Trouble, h.Blob = p.GetSince(), p.GetTrouble(), p.GetBlob()
 	h.BytesLeft, h.Attempts, h.NextAttempt, h.Ahead = p.GetBytesLeft(), p.GetAttempts(), p.GetNextAttempt(), p.GetAhead()
 }
@@ -263,7 +272,7 @@ func (w *Why) RefreshHop(h *adminv1.WhyHop, ref catalog.Ref) {
 		return // the hop describes another member, which has the content or fetches it
 	}
 	h.Site, h.Registry = w.Config.Site, w.Explainer.Address
-	h.State, h.Digest, h.Reason = own.State, own.Digest, own.Reason
+	h.State, h.Digest, h.Reason, h.ReasonSentence = own.State, own.Digest, own.Reason, own.ReasonSentence
 	h.Since, h.Trouble, h.Blob = own.Since, own.Trouble, own.Blob
 	h.BytesLeft, h.Attempts, h.NextAttempt, h.Ahead = own.BytesLeft, own.Attempts, own.NextAttempt, own.Ahead
 	h.Live, h.Away, h.ReportExpected, h.LastContact = true, "", false, timestamppb.New(w.Env.Now())
@@ -334,7 +343,8 @@ func setReported(
 	if p != nil {
 		setPending(h, p)
 	}
-	h.State, h.Reason, h.Since, h.Digest = s.GetState(), s.GetReason(), s.GetSince(), s.GetDigest()
+	h.State, h.Since, h.Digest = s.GetState(), s.GetSince(), s.GetDigest()
+	h.Reason, h.ReasonSentence = s.GetReason(), s.GetReasonSentence()
 	if c := causes.Exact(s.GetTrouble()); c == causes.CauseNoPlatform || c == causes.CauseExpired || c == causes.CauseForeign {
 		h.Trouble = s.GetTrouble()
 	}
@@ -349,7 +359,7 @@ func setReported(
 	switch {
 	case h.GetTrouble() != nil, states.Of(h).Is(states.Delivered, states.Delivering, states.Unsubscribed):
 	case states.Of(h) == states.Unknown:
-		h.Trouble = overview.NoReport(sh.GetSite(), h.GetReportExpected(), away.GetMend())
+		h.Trouble = overview.NoReport(sh.GetSite(), h.GetReportExpected(), causes.Fix(away))
 	case h.GetAway() != "":
 		h.Trouble = away
 	case p == nil:
@@ -361,15 +371,16 @@ func setReported(
 func (w *Why) WhyUnsubscribed(route []*treev1.GroupHealth, ref catalog.Ref) *treev1.Trouble {
 	for _, g := range route {
 		if !catalog.MayHave(w.Node.Catalog().Access(), g.GetGroup(), ref.Repository) {
-			return causes.New(causes.CauseUnsubscribed, fmt.Sprintf("headquarters does not grant %s to %s",
-				ref.Repository, g.GetGroup()), fmt.Sprintf("ask an administrator of %s to add it to the grants of %s: "+
-				"fanoutctl access apply", grouppath.Headquarters(g.GetGroup()), g.GetGroup()))
+			return causes.New(causes.CauseUnsubscribed,
+				sentence.New("not-granted", "headquarters does not grant %s to %s", ref.Repository, g.GetGroup()),
+				sentence.New("fix-not-granted", "ask an administrator of %s to add it to the grants of %s: "+
+					"fanoutctl access apply", grouppath.Headquarters(g.GetGroup()), g.GetGroup()))
 		}
 		if !w.Overview.InScope(g.GetGroup(), ref.Repository) {
-			return causes.New(causes.CauseUnsubscribed, fmt.Sprintf("%s does not subscribe to %s", g.GetGroup(),
-				ref.Repository),
-				fmt.Sprintf("add %s to subscribe.repositories in the Group document for %s, or, if the configuration of its "+
-					"agents sets it, change that and restart them", ref.Repository, g.GetGroup()))
+			return causes.New(causes.CauseUnsubscribed,
+				sentence.New("unsubscribed", "%s does not subscribe to %s", g.GetGroup(), ref.Repository),
+				sentence.New("fix-unsubscribed", "add %s to subscribe.repositories in the Group document for %s, or, if the "+
+					"configuration of its agents sets it, change that and restart them", ref.Repository, g.GetGroup()))
 		}
 	}
 	return w.whyNotKept(route[len(route)-1].GetGroup(), ref)

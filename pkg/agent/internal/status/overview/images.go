@@ -181,7 +181,7 @@ func (o *Overview) image(raw *catalogv1.Record) *adminv1.ImagesResponse {
 		Referrers: uint32(len(rec.GetReferrers())), Deleted: rec.GetDeleted(), Expired: catalog.Expired(raw),
 		PinnedUntil: catalog.PinnedUntil(raw),
 	}
-	if desired.HeldReason(raw, rec) != "" {
+	if desired.HeldReason(raw, rec) != nil {
 		image.Digest, image.Held, image.Deleted = catalog.TagDigest(rec), newestRelease(raw), false
 	}
 	return image

@@ -1,7 +1,6 @@
 package overview
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +12,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -28,28 +28,33 @@ func ReportExpected(state string, lastContact *timestamppb.Timestamp) bool {
 
 // NoReport is the problem of a site or group that has never reported to the present root. expected is ReportExpected,
 // and fix what a person does otherwise.
-func NoReport(who string, expected bool, fix string) *treev1.Trouble {
+func NoReport(who string, expected bool, fix *sentence.Sentence) *treev1.Trouble {
 	if expected {
-		return causes.New(causes.CauseUnheard, who+" has not reported to the new root yet", "ask again in a minute")
+		return causes.New(causes.CauseUnheard, sentence.New("not-heard-of", "%s has not reported to the new root yet", who),
+			sentence.New("fix-ask-again", "ask again in a minute"))
 	}
-	return causes.New(causes.CauseUnheard, who+" does not answer", fix)
+	return causes.New(causes.CauseUnheard, sentence.New("does-not-answer", "%s does not answer", who), fix)
 }
 
 // Unreachable is the problem of a site that does not answer.
 func Unreachable(site string) *treev1.Trouble {
-	return causes.New(causes.CauseUnreachable, site+" is unreachable",
-		"start the agent of "+site+", or fix the network to it")
+	return causes.New(causes.CauseUnreachable, IsUnreachable(site),
+		sentence.New("fix-unreachable", "start the agent of %s, or fix the network to it", site))
+}
+
+// IsUnreachable says that a site or a group does not answer.
+func IsUnreachable(who string) *sentence.Sentence {
+	return sentence.New("unreachable", "%s is unreachable", who)
 }
 
 // UnreachableSite is Unreachable for a site that may have reported why its agent stopped.
 func UnreachableSite(h *treev1.SiteHealth) *treev1.Trouble {
-	t := Unreachable(h.GetSite())
-	if tree.Diverged(h) {
-		t.Cause = causes.CauseStateDiffers
-		t.Mend = "the state of " + h.GetSite() + " differs from that of the other members: " +
-			"stop its agent, move 'raft' and 'store' out of its dataDir, and start it again"
+	if !tree.Diverged(h) {
+		return Unreachable(h.GetSite())
 	}
-	return t
+	return causes.New(causes.CauseStateDiffers, IsUnreachable(h.GetSite()),
+		sentence.New("fix-diverged", "the state of %s differs from that of the other members: "+
+			"stop its agent, move 'raft' and 'store' out of its dataDir, and start it again", h.GetSite()))
 }
 
 // Away is the problem of a site that does not answer. The others may refuse it, though its agent runs.
@@ -81,28 +86,28 @@ func refused(h *treev1.SiteHealth, table *catalogv1.Access, now time.Time) *tree
 			h.GetLastContact().AsTime().After(r.GetAt().AsTime().Add(revocationTakes)) {
 			continue
 		}
-		return causes.New(causes.CauseRevoked, fmt.Sprintf("the certificate of %s was revoked by %s at %s", site, r.GetBy(),
-			FormatTime(r.GetAt())), FixRevoked(h.GetGroup(), site))
+		return causes.New(causes.CauseRevoked, sentence.New("certificate-revoked", "the certificate of %s was revoked by %s at %s",
+			site, r.GetBy(), FormatTime(r.GetAt())), FixRevoked(h.GetGroup(), site))
 	}
 	if end := h.GetCertificateExpires(); end != nil && !end.AsTime().After(now) && !h.GetCertificateRenews() {
-		return causes.New(causes.CauseEnded, fmt.Sprintf("the certificate of %s ended at %s", site, FormatTime(end)),
-			fmt.Sprintf("issue a new certificate for %s, and put it into the file of tls.cert there; then start its agent if "+
-				"it does not run", site))
+		return causes.New(causes.CauseEnded,
+			sentence.New("certificate-ended", "the certificate of %s ended at %s", site, FormatTime(end)),
+			sentence.New("fix-certificate-ended", "issue a new certificate for %s, and put it into the file of tls.cert "+
+				"there; then start its agent if it does not run", site))
 	}
 	return proto.CloneOf(h.GetDown())
 }
 
 // FixRevoked returns what brings back a site whose certificate was revoked.
-func FixRevoked(group, site string) string {
-	return fmt.Sprintf("at headquarters, run fanoutctl token create --group %s --site %s, and let the site join again with "+
-		"it; or undo the revocation with fanoutctl ca unrevoke site %s", group, site, site)
+func FixRevoked(group, site string) *sentence.Sentence {
+	return sentence.New("fix-certificate-revoked", "at headquarters, run fanoutctl token create --group %s --site %s, and "+
+		"let the site join again with it; or undo the revocation with fanoutctl ca unrevoke site %s", group, site, site)
 }
 
 // OnlySource is the problem of content that only one site has, which does not answer.
 func OnlySource(site string) *treev1.Trouble {
-	t := Unreachable(site)
-	t.Cause, t.Summary = causes.CauseOnlySource, site+" has it and does not answer"
-	return t
+	return causes.New(causes.CauseOnlySource, sentence.New("only-source", "%s has it and does not answer", site),
+		causes.Fix(Unreachable(site)))
 }
 
 // IsSourceProblem reports whether a site lacks content because of others, not because of a problem of its own.
@@ -123,8 +128,8 @@ func NoPlatform(site string, wants registry.PlatformSelector, index func() (stor
 		return nil
 	}
 	platforms := strings.Join(strings.Fields(wants.String()), ", ")
-	return causes.New(causes.CauseNoPlatform, fmt.Sprintf(
-		"the image has none of the platforms that %s subscribes to (%s), so only its index is there", site, platforms), "")
+	return causes.New(causes.CauseNoPlatform, sentence.New("no-platform",
+		"the image has none of the platforms that %s subscribes to (%s), so only its index is there", site, platforms), nil)
 }
 
 // noPlatformAt is NoPlatform for another site.

@@ -131,7 +131,7 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		CertificateRenews: h.GetCertificateRenews(), Shadow: h.GetShadow(),
 		AcceptedMissing: h.GetAcceptedMissing(), AcceptedChanged: h.GetAcceptedChanged(),
 		Since: h.GetStateSince(), RegistryNames: h.GetRegistryNames(), RegistryOpenSince: h.GetRegistryOpenSince(),
-		Faults: h.GetFaults(), Expiries: h.GetExpiries(),
+		Faults: h.GetFaults(), Expiries: h.GetExpiries(), ReasonSentence: h.GetReasonSentence(),
 	}
 	if IsSilent(h) {
 		m.Since = h.GetLastContact()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -98,22 +99,23 @@ func DescribeUnread(list []*treev1.UnreadRegistry) (texts []string) {
 }
 
 // DescribePush returns what a registry of headquarters has of a ref that is not published, and why it is not.
-func DescribePush(p *treev1.PendingRef) string {
-	var what string
+func DescribePush(p *treev1.PendingRef) *sentence.Sentence {
+	var what *sentence.Sentence
 	switch since := FormatTime(p.GetSince()); {
 	case p.GetUnread():
-		what = fmt.Sprintf("%s can't read it since %s, so newer pushes are not known", p.GetSite(), since)
+		what = sentence.New("push-unread", "%s can't read it since %s, so newer pushes are not known", p.GetSite(), since)
 	case p.GetReferrers():
-		what = fmt.Sprintf("%s has referrers of it, such as a signature, that are not published since %s",
+		what = sentence.New("push-of-referrers", "%s has referrers of it, such as a signature, that are not published since %s",
 			p.GetSite(), since)
 	case p.GetDigestUnknown():
-		what = p.GetSite() + " shows an image that is not published"
+		what = sentence.New("push-unnamed", "%s shows an image that is not published", p.GetSite())
 	case p.GetDigest() == "":
-		what = fmt.Sprintf("it was deleted at %s by %s, and the deletion is not published", p.GetSite(), since)
+		what = sentence.New("push-of-deletion", "it was deleted at %s by %s, and the deletion is not published", p.GetSite(), since)
 	default:
-		what = fmt.Sprintf("%s shows %s since %s, which is not published", p.GetSite(), digests.Short(p.GetDigest()), since)
+		what = sentence.New("push", "%s shows %s since %s, which is not published",
+			p.GetSite(), digests.Short(p.GetDigest()), since)
 	}
-	return what + ": " + causes.Reason(p)
+	return sentence.Colon(what, causes.Reason(p))
 }
 
 // LostPushes returns a note if pushes of a ref lost a conflict that is not resolved: their authors ask why they are not
@@ -136,7 +138,7 @@ func (o *Overview) LostPushes(ref catalog.Ref) []string {
 func (o *Overview) whyNotInCatalog(ref catalog.Ref) string {
 	if list := o.UnpublishedPushesOf(o.Node.Health(ref), ref); len(list) > 0 {
 		p := list[0]
-		text := DescribePush(p)
+		text := DescribePush(p).GetText()
 		if p.GetNextAttempt() != nil {
 			text += "; next attempt at " + FormatTime(p.GetNextAttempt())
 		}

@@ -12,6 +12,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
@@ -26,7 +27,7 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 	w := &adminv1.WhereResponse{Ref: ref.String(), Revision: rec.GetRevision(), AsOf: timestamppb.New(o.Env.Now()),
 		CutOff: o.CutOff(), NoRoot: o.Router.WhyNoRoot()}
 	w.Digest = catalog.TagDigest(o.Desired.Project(rec))
-	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != "" {
+	if !catalog.Expired(rec) && desired.HeldReason(rec, o.Desired.Project(rec)) != nil {
 		w.Held = newestRelease(rec)
 	}
 	view := o.Node.Health(ref)
@@ -35,7 +36,7 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 		back := o.NewestBack(rec)
 		for _, s := range w.Sites {
 			if t := causes.HeldFor(s.GetTrouble(), ref, back); t != s.GetTrouble() {
-				s.Reason, s.Trouble = t.GetSummary(), t
+				status.SetProblem(s, t)
 			}
 		}
 	}
@@ -111,9 +112,9 @@ func explainOnlySource(refs []*adminv1.SiteRef, origin string) {
 	for _, s := range refs {
 		switch t := s.GetTrouble(); {
 		case s.GetSite() == origin:
-			s.Reason = "only this site is known to have the content, and it does not answer"
+			status.SetReason(s, sentence.New("only-here", "only this site is known to have the content, and it does not answer"))
 		case states.Of(s).Missing() && (t == nil || IsSourceProblem(t)):
-			s.Reason = "only at " + origin + ", which does not answer"
+			status.SetReason(s, sentence.New("only-at", "only at %s, which does not answer", origin))
 		default:
 			continue
 		}
@@ -149,11 +150,12 @@ func (o *Overview) siteRef(
 	s.Offline = status.Offline(h, o.Env.Now())
 	switch {
 	case v.Pending.GetReferrers():
-		s.Reason = DescribePush(v.Pending)
+		status.SetReason(s, DescribePush(v.Pending))
 	case v.Cause == status.Silent && v.Pending != nil:
+		reason := causes.ReasonField(s)
 		s.Trouble = o.Away(h)
-		s.Trouble.Summary = s.GetReason()
-	case v.State == states.Held && desired.HeldReason(raw, catalog.Project(raw, h.GetGroup())) != "":
+		s.Trouble.Summary, s.Trouble.SummarySentence = sentence.Fields(reason)
+	case v.State == states.Held && desired.HeldReason(raw, catalog.Project(raw, h.GetGroup())) != nil:
 		o.addRelease(s, view, raw, again)
 	}
 	status.AddPurge(s, h, raw)

@@ -4,9 +4,6 @@ package report
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -18,7 +15,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/states"
-	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
@@ -28,7 +25,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
-	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
@@ -38,10 +34,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
 	"github.com/fanout-io/fanout/pkg/tree"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 const (
@@ -122,11 +116,11 @@ func (r *Health) Run(ctx context.Context) {
 		health := r.Describe(&r.tally, revision, starting)
 		health.Rate, health.Deferred = rate, covered.GetDeferred()
 		if health.Received = covered.GetReceived(); states.OfSite(health) == states.Synced && r.Node.ExpectsMore(health.Received) {
-			health.State, health.Reason = string(states.Behind), "the group subscribes to more repositories, and has not "+
-				"received all their records yet"
+			setState(health, states.Behind, sentence.New("subscription-grows",
+				"the group subscribes to more repositories, and has not received all their records yet"))
 		}
 		if comparing && states.OfSite(health) == states.Synced {
-			health.State, health.Reason = string(states.Syncing), "the registry is being compared with the catalog"
+			setState(health, states.Syncing, sentence.New("comparing", "the registry is being compared with the catalog"))
 		}
 		if health.GetState() != state {
 			state, since = health.GetState(), timestamppb.New(r.Env.Now())
@@ -263,139 +257,3 @@ func AddNames(h *treev1.SiteHealth, cfg *config.Config) {
 		h.RegistryNames = append(h.RegistryNames, &treev1.RegistryName{Match: r.Match, As: r.As})
 	}
 }
-
-// setSiteProblem sets the state if something is wrong with the site as a whole.
-func (r *Health) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
-	diskErr := r.Node.DiskTrouble()
-	h.State = string(states.Degraded)
-	switch {
-	case r.Node.Removed():
-		h.Reason = r.Node.RemovedReason()
-	case r.Node.Estranged() != "":
-		h.Reason = r.Node.Estranged()
-	case r.Config.Witness() && diskErr == nil:
-		h.State = string(states.Witness)
-	case regErr != nil:
-		h.Trouble = r.Explainer.ExplainWithError(regErr)
-		h.Reason = h.GetTrouble().GetSummary()
-		if e := new(registry.Error); errors.As(regErr, &e) && !e.NextLogin.IsZero() {
-			h.Reason += "; next try at " + clock(e.NextLogin)
-		} else {
-			h.Reason += "; asked again every second"
-		}
-	case diskErr != nil:
-		h.Trouble = r.Explainer.ExplainWithError(diskErr)
-		h.Reason = "raft log: " + r.Explainer.Summarize(diskErr) + "; written again every second"
-	case !h.GetStarting() && setup.IgnoresTags(r.Config, r.Desired) != "":
-		h.Reason = "subscribe.tags is set, but the agent of " + setup.IgnoresTags(r.Config, r.Desired) +
-			" is too old for it, so the group may get all tags; upgrade that agent"
-	case !h.GetStarting() && r.Desired.SubscriptionLoss() != nil:
-		h.Trouble = causes.SubscriptionWaits(r.Desired.SubscriptionLoss())
-		h.Reason = h.GetTrouble().GetSummary()
-	case !h.GetStarting() && setup.DifferentSetting(r.Config, r.Desired) != "":
-		h.Reason = "the configuration differs from the group's settings in " + setup.DifferentSetting(r.Config, r.Desired) +
-			"; set it to the same at all members, and restart them"
-	default:
-		return false
-	}
-	return true
-}
-
-// setPendingProblem sets the state if refs fail, or if something waits for a decision.
-func (r *Health) setPendingProblem(h *treev1.SiteHealth, pending *Tally, sweepErr error, nextSweep time.Time) bool {
-	purge := slices.IndexFunc(h.GetPurges().GetOpen(), func(p *treev1.OpenPurge) bool {
-		return p.GetTrouble() != nil && p.GetState() != view.PurgeKept // a site must keep what a published tag needs
-	})
-	h.State = string(states.Degraded)
-	switch doubt := r.Env.ClockDoubt(); {
-	case purge >= 0:
-		h.Trouble = h.GetPurges().GetOpen()[purge].GetTrouble()
-		h.Reason = "a purged image is still here: " + h.GetTrouble().GetSummary()
-	case pending.failed.Len() > 0:
-		id, p, _ := pending.failed.Min()
-		h.Reason, h.Trouble = describeFailure(id, p, pending.failed.Len()), causes.PendingProblem(p)
-	case pending.refused.Len() > 0:
-		id, p, _ := pending.refused.Min()
-		h.Reason, h.Trouble = publish.DescribeUnpublished(id, p, pending.refused.Len()), causes.PendingProblem(p)
-	case sweepErr != nil:
-		h.Reason = "sweep: " + r.Explainer.Summarize(sweepErr) + "; next attempt at " + clock(nextSweep)
-		h.Trouble = r.Explainer.ExplainWithError(sweepErr)
-	case h.GetStarting(): // the catalog may be out of date
-		return false
-	case r.Publisher.HeldDeletions() > 0:
-		h.Reason = fmt.Sprintf("deletions here that wait for approval: %d; see 'fanoutctl deletions list' and publish.deleteLimit",
-			r.Publisher.HeldDeletions())
-	case r.lostPushes() > 0:
-		h.State, h.Reason = string(states.Conflict), describeLost(r.lostPushes())
-	case doubt != nil:
-		h.Trouble = causes.Clock(r.Config.Site, doubt)
-		h.Reason = h.GetTrouble().GetSummary()
-	default:
-		return false
-	}
-	return true
-}
-
-// setProgress sets the state if nothing is wrong.
-func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
-	head := r.Node.Roster().Head
-	switch {
-	case h.GetStarting():
-		h.State, h.Reason = string(states.SiteUnknown), "the agent has just started, and reads the log of its group"
-	case pending.todo > 0:
-		h.State, h.Reason = string(states.Syncing), fmt.Sprintf("refs to deliver: %d", pending.todo)
-		if _, p, ok := pending.forbidden.Min(); ok {
-			h.Reason, h.Trouble = h.GetReason()+"; "+causes.Reason(p), p.GetTrouble()
-		}
-	case pending.publishing.Len() > 0:
-		id, p, _ := pending.publishing.Min()
-		h.State, h.Reason = string(states.Syncing), publish.DescribeUnpublished(id, p, pending.publishing.Len())
-	case pending.drifted.Len() > 0:
-		id, p, _ := pending.drifted.Min()
-		h.State, h.Reason, h.Trouble = string(states.Degraded), describeDrift(id, p, pending.drifted.Len()), causes.PendingProblem(p)
-	case h.GetRevision() < head:
-		h.State, h.Reason = string(states.Behind), phrase.Count(head-h.GetRevision(), "revision")+" behind"
-	default:
-		h.State = string(states.Synced)
-	}
-}
-
-// describeFailure describes the first of the refs that fail.
-func describeFailure(first string, p *treev1.PendingRef, n int) string {
-	text := first + ": " + causes.Reason(p)
-	if p.GetNextAttempt() != nil {
-		text += "; next attempt at " + clock(p.GetNextAttempt().AsTime())
-	} else if states.Of(p) == states.Delivering {
-		text += "; tried again now"
-	}
-	if n > 1 {
-		text += fmt.Sprintf("; %d more fail", n-1)
-	}
-	return text
-}
-
-func describeDrift(first string, p *treev1.PendingRef, n int) string {
-	if n == 1 {
-		return first + " differs: " + causes.Reason(p)
-	}
-	return phrase.Count(n, "ref") + " differ, such as " + first + ": " + causes.Reason(p)
-}
-
-// lostPushes returns the number of this site's pushes that lost a conflict which is not resolved.
-func (r *Health) lostPushes() (n int) {
-	for c := range r.Node.Catalog().AllConflicts() {
-		if c.GetSite() == r.Config.Site {
-			n++
-		}
-	}
-	return n
-}
-
-func describeLost(n int) string {
-	if n == 1 {
-		return "a push here lost a conflict that is not resolved: see 'fanoutctl conflicts'"
-	}
-	return phrase.Count(n, "push", "pushes") + " here lost conflicts that are not resolved: see 'fanoutctl conflicts'"
-}
-
-func clock(t time.Time) string { return t.UTC().Format(time.TimeOnly) + " UTC" }

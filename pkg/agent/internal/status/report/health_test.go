@@ -7,7 +7,7 @@ func TestDescribeLost(t *testing.T) {
 		1: "a push here lost a conflict that is not resolved: see 'fanoutctl conflicts'",
 		2: "2 pushes here lost conflicts that are not resolved: see 'fanoutctl conflicts'",
 	} {
-		if got := describeLost(n); got != want {
+		if got := describeLost(n).GetText(); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}

@@ -1,0 +1,57 @@
+package causes
+
+import (
+	"errors"
+	"io/fs"
+
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// These fixes replace that of a cause at some sites, or for some errors.
+var (
+	fixRename = template{"fix-rename", "give {repository} a name that {registry} accepts, with registry.names in the " +
+		"configuration of {site}, and restart its agent"}
+	fixAddProject = template{"fix-add-project", `put {repository} into a project: set registry.names: [{match: "*", ` +
+		`as: "library/*"}] in the configuration of {site}, and restart its agent`}
+	fixOtherProject = template{"fix-other-project", "give {repository} another project in {registry}, with " +
+		"registry.names in the configuration of {site}, and restart its agent"}
+	fixKeepLess = template{"fix-keep-less", "lower subscribe.keep of {group}, unpublish other images, lower " +
+		"holds.duration at headquarters to free images held for rollbacks, or enlarge the disk of {storage}"}
+	fixHarborSetup   = template{"fix-harbor-setup", "as an administrator of Harbor, run at {site}: {setup}"}
+	fixHarborAccount = template{"fix-harbor-account", "{username} has expired or is disabled, or {passwordFile} has the " +
+		"wrong password; as an administrator of Harbor, run at {site}: {setup}"}
+	fixPasswordRights = template{"fix-password-rights",
+		"let the user of fanoutd read {passwordFile}; under systemd it must not be in /home or /root"}
+	fixPassword = template{"fix-password", "write the password of {username} into {passwordFile}"}
+)
+
+// fixesBelow are the fixes at sites below headquarters. Those can use other names. To leave the repository out is no fix:
+// a site also receives what the groups below it subscribe to.
+var fixesBelow = map[string]template{
+	"repository-name":      fixRename,
+	"name-without-project": fixAddProject,
+	"proxy-cache":          fixOtherProject,
+	"project-name":         fixOtherProject,
+	"image-does-not-fit":   fixKeepLess,
+}
+
+// fixOf returns the fix for the cause of an error.
+func (x *Explainer) fixOf(c Cause, err error) template {
+	if fix, differs := fixesBelow[c.Name]; differs && !x.Config.Headquarters() {
+		return fix
+	}
+	isHarbor := x.Config.Registry.Type == registry.TypeHarbor
+	if c.Name == CauseNoAccount && isHarbor {
+		return fixHarborSetup
+	}
+	if c.Name == "credentials" && errors.Is(err, fs.ErrPermission) {
+		return fixPasswordRights
+	}
+	if c.Name == "credentials" && x.Config.Registry.PasswordFile != "" {
+		if e := new(registry.Error); isHarbor && errors.As(err, &e) && e.Status != 0 {
+			return fixHarborAccount // Harbor gives the same answer in all these cases, and the command repairs each
+		}
+		return fixPassword
+	}
+	return c.fixTemplate()
+}

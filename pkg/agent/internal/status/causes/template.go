@@ -1,0 +1,37 @@
+package causes
+
+import (
+	"regexp"
+
+	"github.com/fanout-io/fanout/internal/text/sentence"
+)
+
+// template is the text of a summary or a fix, with placeholders in braces.
+type template struct{ id, text string }
+
+// values has the value of each placeholder, as a string or a sentence.
+type values map[string]any
+
+var (
+	placeholder = regexp.MustCompile(`\{[a-zA-Z]+\}`)
+	// details are the placeholders that may end a text. Their values go into brackets.
+	details = regexp.MustCompile(`\{(figures|said)\}$`)
+)
+
+// format returns the format of the template's sentence, whose arguments are the placeholders in their order.
+func (t template) format() string {
+	return placeholder.ReplaceAllString(details.ReplaceAllString(t.text, ""), "%s")
+}
+
+// fill returns the sentence of a template.
+func (t template) fill(v values) *sentence.Sentence {
+	var args []any
+	for _, name := range placeholder.FindAllString(details.ReplaceAllString(t.text, ""), -1) {
+		args = append(args, v[name])
+	}
+	inBrackets, _ := v[details.FindString(t.text)].(*sentence.Sentence)
+	return sentence.Detailed(sentence.New(t.id, t.format(), args...), inBrackets)
+}
+
+func (c Cause) summaryTemplate() template { return template{c.Name, c.summary} }
+func (c Cause) fixTemplate() template     { return template{"fix-" + c.Name, c.fix} }

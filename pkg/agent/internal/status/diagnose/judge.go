@@ -1,0 +1,141 @@
+package diagnose
+
+import (
+	"strconv"
+	"strings"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/plan"
+	"github.com/fanout-io/fanout/pkg/trust"
+)
+
+// Judge sets the answer to why: what keeps a ref from a site, and what a person does about it. raw is the record in the
+// catalog here, and rec what the site's group should show.
+func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
+	resp.Digest, resp.Revision = catalog.TagDigest(rec), raw.GetRevision()
+	back := w.Overview.NewestBack(raw)
+	for _, h := range resp.GetHops() {
+		h.Want = raw.GetRevision()
+		h.Trouble = status.CorrectReported(h.GetSite(), h.GetReason(), h.GetTrouble())
+		w.addWave(h, raw)
+		if w.Config.Headquarters() {
+			if len(raw.GetReleases()) > 0 {
+				h.Trouble = causes.HeldFor(h.GetTrouble(), catalog.RefOf(raw), back)
+			}
+			h.Trouble = causes.FrozenBack(h.GetTrouble(), w.Node.Catalog().RolledBack(h.GetDigest()))
+		}
+	}
+	view := w.Node.Health()
+	v := verdict{
+		response: resp, epoch: w.Node.Catalog().Position().GetEpoch(), deleted: catalog.Tombstone(raw),
+		origin:        rec.GetOrigin(),
+		onlySite:      w.Overview.OnlySite(catalog.RefOf(raw), raw),
+		recordProblem: w.recordProblem,
+		other:         map[string]bool{},
+		refused: func(site string) *treev1.Trouble {
+			if h := overview.FindSite(view, site); h == nil || !overview.IsSilent(h) {
+				return nil
+			}
+			return w.Overview.Refused(site)
+		},
+	}
+	for _, h := range resp.GetHops() {
+		v.other[h.GetGroup()] = w.Node.OtherHistory(view.Group(h.GetGroup()))
+	}
+	w.compareShown(resp, raw)
+	if h, last := overview.FindSite(view, resp.GetSite()), v.last(); h != nil && states.Of(last) != states.NoRegistry {
+		if at := w.Overview.Fabric(view).At(h, catalog.RefOf(raw), raw); at.Cause == status.Cloned { // whichever agent has answered
+			s := at.SiteRef()
+			last.State, last.Digest, last.Reason, last.Trouble = s.GetState(), "", s.GetReason(), s.GetTrouble()
+		}
+	}
+	w.addBudget(resp, raw, view.Groups)
+	if t := overview.FindSite(view, resp.GetSite()).GetTrouble(); causes.Exact(t) == causes.CauseSubscription {
+		resp.Notes = append(resp.Notes, t.GetSummary()+"; "+t.GetMend())
+	}
+	v.judge()
+	if ref, h := catalog.RefOf(raw), overview.FindSite(view, resp.GetSite()); catalog.IsPurge(raw) && h != nil {
+		v.purged(w.Overview.SiteRef(w.Node.Health(ref), h, ref, raw), w.Overview.Purge(raw).GetKeptBy())
+	}
+	v.addUnpublished()
+}
+
+// compareShown compares what the site itself says that it shows with what headquarters published. A group on the route
+// may have changed the record.
+func (w *Why) compareShown(resp *adminv1.WhyResponse, raw *catalogv1.Record) {
+	last := resp.GetHops()[len(resp.GetHops())-1]
+	now, _ := w.Node.Catalog().Get(catalog.RefOf(raw))
+	if raw != nil && w.Config.Headquarters() && now.GetRevision() == raw.GetRevision() && last.GetLive() && last.GetReason() == "" &&
+		states.Of(last) == states.Delivered && last.GetDigest() != "" && last.GetDigest() != resp.GetDigest() {
+		w.showsOther(last, raw)
+	}
+}
+
+// showsOther sets the state of a site that shows another image than headquarters published. Until it has the record, that
+// is the image before.
+func (w *Why) showsOther(h *adminv1.WhyHop, raw *catalogv1.Record) {
+	if h.GetRevision() < h.GetWant() {
+		waitForRecord(h)
+		return
+	}
+	w.confirm(h, raw, catalog.ShownBy(raw, h.GetGroup()), trust.Receipt{Revision: h.GetRevision(), Digest: h.GetDigest()})
+}
+
+// addWave adds details of the wave that a group waits for, where the rollout is known: at headquarters.
+func (w *Why) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
+	if h.GetTrouble().GetCause() != causes.CauseWave || len(raw.GetReleases()) == 0 {
+		return
+	}
+	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
+	r := w.Node.Catalog().Rollout(id)
+	if r == nil && !w.Config.Headquarters() {
+		return
+	}
+	labels := rollout.Labels(w.Node.Catalog(), w.Node.Health().Group(h.GetGroup()))
+	if _, t := rollout.Missed(w.Node.Catalog(), raw, r, h.GetGroup(), labels, w.Overview.Again(raw)); t != nil {
+		h.Trouble = t
+		return
+	}
+	for _, g := range r.GetGroups() {
+		if g.GetGroup() != h.GetGroup() || int(g.GetWave()) >= len(r.GetWaves()) {
+			continue
+		}
+		open := r.GetWaves()[min(int(r.GetWave()), len(r.GetWaves())-1)]
+		why := sentence.New("waits-for-wave", "it waits for wave %s of rollout %s, which is %s",
+			strconv.Quote(r.GetWaves()[g.GetWave()].GetName()), id, sentence.State(r.GetPhase()))
+		if open.GetPhase() != "" {
+			why = sentence.Colon(why,
+				sentence.New("wave-phase", "wave %s is %s", strconv.Quote(open.GetName()), sentence.State(open.GetPhase())))
+		}
+		if open.GetPhase() == catalog.WaveAwaitingWindow {
+			why = sentence.Colon(why, describeWindow(r, w.Env.Now()))
+		}
+		if reason := strings.TrimSpace(open.GetReason()); reason != "" {
+			why = sentence.New("comma", "%s, %s", why, sentence.Quote(reason))
+		}
+		h.Trouble = causes.New(causes.CauseWave, causes.Staged(why), causes.Fix(h.GetTrouble()))
+	}
+}
+
+// describeWindow describes the window for which a rollout waits.
+func describeWindow(r *catalogv1.Rollout, now time.Time) *sentence.Sentence {
+	window := r.GetPlan().GetWaves()[r.GetWave()].GetWindow()
+	times := strings.Join(window.GetAllow(), ", ")
+	if zone, err := time.LoadLocation(r.GetPlan().GetTimezone()); err == nil {
+		if next := plan.Next(window, zone, now); !next.IsZero() {
+			return sentence.New("window-closed-until", "the window %s is closed until %s", times, next.Format(time.RFC3339))
+		}
+	}
+	return sentence.New("window-closed", "the window %s is closed", times)
+}
