@@ -4359,9 +4359,12 @@ type EpisodesResponse struct {
 	// volatile means that only the leader's memory has the latest episodes, because a member is too old or the disk fails.
 	Volatile bool `protobuf:"varint,6,opt,name=volatile,proto3" json:"volatile,omitempty"`
 	// site is the agent that answered.
-	Site          string `protobuf:"bytes,7,opt,name=site,proto3" json:"site,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Site string `protobuf:"bytes,7,opt,name=site,proto3" json:"site,omitempty"`
+	// group_recorded_since has, by the path of a group, when the agent's group began to record it. That is usually when it
+	// joined the tree. Nothing is recorded of a group that is missing here.
+	GroupRecordedSince map[string]*timestamppb.Timestamp `protobuf:"bytes,8,rep,name=group_recorded_since,json=groupRecordedSince,proto3" json:"group_recorded_since,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *EpisodesResponse) Reset() {
@@ -4441,6 +4444,13 @@ func (x *EpisodesResponse) GetSite() string {
 		return x.Site
 	}
 	return ""
+}
+
+func (x *EpisodesResponse) GetGroupRecordedSince() map[string]*timestamppb.Timestamp {
+	if x != nil {
+		return x.GroupRecordedSince
+	}
+	return nil
 }
 
 // MembersRequest names a group.
@@ -13245,7 +13255,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13257,7 +13267,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13323,7 +13333,7 @@ type RegionalRollout_Ref struct {
 
 func (x *RegionalRollout_Ref) Reset() {
 	*x = RegionalRollout_Ref{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13335,7 +13345,7 @@ func (x *RegionalRollout_Ref) String() string {
 func (*RegionalRollout_Ref) ProtoMessage() {}
 
 func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13387,7 +13397,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13399,7 +13409,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13840,7 +13850,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x0fEpisodesRequest\x12\x0e\n" +
 	"\x02of\x18\x01 \x01(\tR\x02of\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
-	"\x04last\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04last\"\xb6\x02\n" +
+	"\x04last\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04last\"\x86\x04\n" +
 	"\x10EpisodesResponse\x126\n" +
 	"\bepisodes\x18\x01 \x03(\v2\x1a.fanout.catalog.v1.EpisodeR\bepisodes\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12/\n" +
@@ -13848,7 +13858,11 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05group\x18\x04 \x01(\tR\x05group\x12A\n" +
 	"\x0erecorded_since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\rrecordedSince\x12\x1a\n" +
 	"\bvolatile\x18\x06 \x01(\bR\bvolatile\x12\x12\n" +
-	"\x04site\x18\a \x01(\tR\x04site\"&\n" +
+	"\x04site\x18\a \x01(\tR\x04site\x12k\n" +
+	"\x14group_recorded_since\x18\b \x03(\v29.fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntryR\x12groupRecordedSince\x1aa\n" +
+	"\x17GroupRecordedSinceEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\"&\n" +
 	"\x0eMembersRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\"t\n" +
 	"\x0fMembersResponse\x12\x14\n" +
@@ -14568,7 +14582,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 170)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 171)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*ProbeRegistryRequest)(nil),      // 0: fanout.admin.v1.ProbeRegistryRequest
 	(*ProbeRegistryResponse)(nil),     // 1: fanout.admin.v1.ProbeRegistryResponse
@@ -14734,374 +14748,377 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*LinkBacklog)(nil),               // 161: fanout.admin.v1.LinkBacklog
 	(*LinkSample)(nil),                // 162: fanout.admin.v1.LinkSample
 	nil,                               // 163: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                               // 164: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),         // 165: fanout.admin.v1.VersionChange.Now
-	nil,                               // 166: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*RegionalRollout_Ref)(nil),       // 167: fanout.admin.v1.RegionalRollout.Ref
-	nil,                               // 168: fanout.admin.v1.RegionalRollout.GroupsEntry
-	(*SetFreezeResponse_Shorter)(nil), // 169: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*v1.Trouble)(nil),                // 170: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),       // 171: google.protobuf.Duration
-	(*v11.Descriptor)(nil),            // 172: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 173: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                 // 174: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),             // 175: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),         // 176: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                // 177: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                   // 178: fanout.tree.v1.Disk
-	(*v1.Shadow)(nil),                 // 179: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),           // 180: fanout.tree.v1.RegistryName
-	(*v1.Expiry)(nil),                 // 181: fanout.tree.v1.Expiry
-	(*v1.Sentence)(nil),               // 182: fanout.tree.v1.Sentence
-	(*v1.BlobProgress)(nil),           // 183: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 184: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 185: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 186: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 187: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 188: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 189: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),               // 190: fanout.catalog.v1.Episode
-	(*v11.Partial)(nil),               // 191: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 192: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 193: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 194: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 195: fanout.catalog.v1.FreezeException
-	(*v11.JoinToken)(nil),             // 196: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 197: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),           // 198: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),          // 199: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 200: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 201: fanout.transfer.v1.Priority
+	nil,                               // 164: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	nil,                               // 165: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),         // 166: fanout.admin.v1.VersionChange.Now
+	nil,                               // 167: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*RegionalRollout_Ref)(nil),       // 168: fanout.admin.v1.RegionalRollout.Ref
+	nil,                               // 169: fanout.admin.v1.RegionalRollout.GroupsEntry
+	(*SetFreezeResponse_Shorter)(nil), // 170: fanout.admin.v1.SetFreezeResponse.Shorter
+	(*v1.Trouble)(nil),                // 171: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),       // 172: google.protobuf.Duration
+	(*v11.Descriptor)(nil),            // 173: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 174: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                 // 175: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),             // 176: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),         // 177: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                // 178: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                   // 179: fanout.tree.v1.Disk
+	(*v1.Shadow)(nil),                 // 180: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),           // 181: fanout.tree.v1.RegistryName
+	(*v1.Expiry)(nil),                 // 182: fanout.tree.v1.Expiry
+	(*v1.Sentence)(nil),               // 183: fanout.tree.v1.Sentence
+	(*v1.BlobProgress)(nil),           // 184: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 185: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 186: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 187: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 188: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 189: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 190: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),               // 191: fanout.catalog.v1.Episode
+	(*v11.Partial)(nil),               // 192: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 193: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 194: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 195: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 196: fanout.catalog.v1.FreezeException
+	(*v11.JoinToken)(nil),             // 197: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 198: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),           // 199: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),          // 200: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 201: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 202: fanout.transfer.v1.Priority
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
 	2,   // 1: fanout.admin.v1.ProbeRegistryResponse.member:type_name -> fanout.admin.v1.RegistryUser
 	7,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	170, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	171, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	171, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	172, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	9,   // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
 	17,  // 6: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	172, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	172, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	173, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	173, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	173, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	173, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	174, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	174, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 11: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	174, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	175, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	176, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	173, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	175, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	176, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	177, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	174, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	14,  // 16: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	173, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	174, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
 	163, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	177, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	173, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
-	173, // 21: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	178, // 22: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	178, // 23: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	173, // 24: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	173, // 25: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	170, // 26: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	173, // 27: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	179, // 28: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	180, // 29: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	173, // 30: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	181, // 31: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	182, // 32: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	173, // 33: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	178, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	174, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	174, // 21: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	179, // 22: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	179, // 23: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	174, // 24: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	174, // 25: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	171, // 26: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	174, // 27: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	180, // 28: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	181, // 29: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	174, // 30: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	182, // 31: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	183, // 32: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	174, // 33: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	17,  // 34: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	174, // 35: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	175, // 36: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	176, // 37: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	173, // 38: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	173, // 39: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	170, // 40: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	173, // 41: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	182, // 42: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	173, // 43: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	175, // 35: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	176, // 36: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	177, // 37: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	174, // 38: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	174, // 39: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	171, // 40: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	174, // 41: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	183, // 42: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	174, // 43: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
 	20,  // 44: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
 	17,  // 45: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	170, // 46: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	173, // 47: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	171, // 46: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	174, // 47: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
 	23,  // 48: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	175, // 49: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	182, // 50: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	182, // 51: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	173, // 52: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	173, // 53: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	170, // 54: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	183, // 55: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	173, // 56: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	173, // 57: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	176, // 49: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	183, // 50: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	183, // 51: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	174, // 52: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	174, // 53: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	171, // 54: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	184, // 55: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	174, // 56: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	174, // 57: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
 	24,  // 58: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	182, // 59: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	173, // 60: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	173, // 61: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	183, // 59: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	174, // 60: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	174, // 61: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
 	27,  // 62: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	28,  // 63: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	173, // 64: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	173, // 65: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	174, // 64: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	174, // 65: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 66: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	184, // 67: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	185, // 67: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
 	13,  // 68: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
 	19,  // 69: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	185, // 70: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	186, // 70: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
 	17,  // 71: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
 	52,  // 72: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	186, // 73: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	187, // 74: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	187, // 73: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	188, // 74: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
 	34,  // 75: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
 	39,  // 76: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
 	27,  // 77: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	185, // 78: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	188, // 79: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	189, // 80: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	186, // 78: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	189, // 79: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	190, // 80: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
 	152, // 81: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	173, // 82: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	173, // 83: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	173, // 84: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	173, // 85: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	173, // 86: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	171, // 87: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	190, // 88: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	173, // 89: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	173, // 90: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	173, // 91: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	39,  // 92: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	173, // 93: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	173, // 94: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	173, // 95: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	173, // 96: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	173, // 97: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	45,  // 98: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	99,  // 99: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	52,  // 100: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	53,  // 101: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	53,  // 102: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	173, // 103: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	53,  // 104: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	173, // 105: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	59,  // 106: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	58,  // 107: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	173, // 108: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	39,  // 109: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	39,  // 110: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	188, // 111: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	184, // 112: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	184, // 113: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	191, // 114: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	184, // 115: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	82,  // 116: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	83,  // 117: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	84,  // 118: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	85,  // 119: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	93,  // 120: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	164, // 121: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	92,  // 122: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	87,  // 123: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	192, // 124: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	186, // 125: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	100, // 126: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	98,  // 127: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	99,  // 128: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	96,  // 129: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	173, // 130: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	97,  // 131: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	165, // 132: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	173, // 133: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	93,  // 134: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	104, // 135: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	93,  // 136: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	186, // 137: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	173, // 138: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	109, // 139: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	166, // 140: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	108, // 141: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	167, // 142: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	168, // 143: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
-	17,  // 144: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	186, // 145: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	187, // 146: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	187, // 147: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	187, // 148: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	193, // 149: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	193, // 150: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	194, // 151: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	194, // 152: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	194, // 153: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	173, // 154: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	173, // 155: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	173, // 156: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	195, // 157: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	177, // 158: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	169, // 159: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	177, // 160: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	171, // 161: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	171, // 162: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	196, // 163: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	196, // 164: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	197, // 165: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	197, // 166: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	187, // 167: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	142, // 168: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	198, // 169: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	194, // 170: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	144, // 171: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	147, // 172: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	153, // 173: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	114, // 174: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	118, // 175: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	123, // 176: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	150, // 177: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	147, // 178: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	199, // 179: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	199, // 180: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	197, // 181: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	197, // 182: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	200, // 183: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	200, // 184: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	173, // 185: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	159, // 186: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	28,  // 187: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	160, // 188: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	160, // 189: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	161, // 190: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	162, // 191: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	173, // 192: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	200, // 193: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	201, // 194: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	173, // 195: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	173, // 196: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	97,  // 197: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	173, // 198: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	8,   // 199: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 200: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	15,  // 201: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	18,  // 202: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	21,  // 203: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	25,  // 204: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	157, // 205: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	139, // 206: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	148, // 207: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	150, // 208: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	141, // 209: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	145, // 210: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	153, // 211: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	155, // 212: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	29,  // 213: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	31,  // 214: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	33,  // 215: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	35,  // 216: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	37,  // 217: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	40,  // 218: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	44,  // 219: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	46,  // 220: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	48,  // 221: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	50,  // 222: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	54,  // 223: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	56,  // 224: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	60,  // 225: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	62,  // 226: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	64,  // 227: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	66,  // 228: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	70,  // 229: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	68,  // 230: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	72,  // 231: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	74,  // 232: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	76,  // 233: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	42,  // 234: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	94,  // 235: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	106, // 236: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	110, // 237: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	112, // 238: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	114, // 239: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	116, // 240: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	118, // 241: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	120, // 242: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	123, // 243: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	125, // 244: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	129, // 245: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	131, // 246: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	133, // 247: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	135, // 248: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	137, // 249: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	127, // 250: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	78,  // 251: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	80,  // 252: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	86,  // 253: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	88,  // 254: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	90,  // 255: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	103, // 256: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	101, // 257: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 258: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 259: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 260: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	10,  // 261: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 262: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	16,  // 263: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	19,  // 264: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	22,  // 265: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	26,  // 266: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	158, // 267: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	140, // 268: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	149, // 269: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	151, // 270: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	143, // 271: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	146, // 272: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	154, // 273: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	156, // 274: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	30,  // 275: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	32,  // 276: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	34,  // 277: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	36,  // 278: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	38,  // 279: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	41,  // 280: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	45,  // 281: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	47,  // 282: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	49,  // 283: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	51,  // 284: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	55,  // 285: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	57,  // 286: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	61,  // 287: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	63,  // 288: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	65,  // 289: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	67,  // 290: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	71,  // 291: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	69,  // 292: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	73,  // 293: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	75,  // 294: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	77,  // 295: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	43,  // 296: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	95,  // 297: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	107, // 298: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	111, // 299: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	113, // 300: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	115, // 301: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	117, // 302: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	119, // 303: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	121, // 304: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	124, // 305: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	126, // 306: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	130, // 307: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	132, // 308: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	134, // 309: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	136, // 310: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	138, // 311: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	128, // 312: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	79,  // 313: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	81,  // 314: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	87,  // 315: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	89,  // 316: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	91,  // 317: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	105, // 318: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	102, // 319: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 320: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 321: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 322: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	261, // [261:323] is the sub-list for method output_type
-	199, // [199:261] is the sub-list for method input_type
-	199, // [199:199] is the sub-list for extension type_name
-	199, // [199:199] is the sub-list for extension extendee
-	0,   // [0:199] is the sub-list for field type_name
+	174, // 82: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	174, // 83: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	174, // 84: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	174, // 85: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	174, // 86: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	172, // 87: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	191, // 88: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	174, // 89: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	174, // 90: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	174, // 91: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	164, // 92: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	39,  // 93: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	174, // 94: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	174, // 95: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	174, // 96: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	174, // 97: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	174, // 98: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	45,  // 99: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	99,  // 100: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	52,  // 101: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	53,  // 102: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	53,  // 103: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	174, // 104: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	53,  // 105: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	174, // 106: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	59,  // 107: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	58,  // 108: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	174, // 109: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	39,  // 110: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	39,  // 111: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	189, // 112: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	185, // 113: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	185, // 114: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	192, // 115: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	185, // 116: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	82,  // 117: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	83,  // 118: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	84,  // 119: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	85,  // 120: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	93,  // 121: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	165, // 122: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	92,  // 123: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	87,  // 124: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
+	193, // 125: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	187, // 126: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	100, // 127: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	98,  // 128: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	99,  // 129: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	96,  // 130: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	174, // 131: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	97,  // 132: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	166, // 133: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	174, // 134: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	93,  // 135: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	104, // 136: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	93,  // 137: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	187, // 138: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	174, // 139: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	109, // 140: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	167, // 141: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	108, // 142: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	168, // 143: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	169, // 144: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	17,  // 145: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	187, // 146: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	188, // 147: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	188, // 148: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	188, // 149: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	194, // 150: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	194, // 151: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	195, // 152: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	195, // 153: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	195, // 154: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	174, // 155: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	174, // 156: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	174, // 157: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	196, // 158: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	178, // 159: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	170, // 160: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	178, // 161: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	172, // 162: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	172, // 163: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	197, // 164: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	197, // 165: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	198, // 166: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	198, // 167: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	188, // 168: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	142, // 169: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	199, // 170: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	195, // 171: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	144, // 172: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	147, // 173: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	153, // 174: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	114, // 175: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	118, // 176: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	123, // 177: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	150, // 178: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	147, // 179: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	200, // 180: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	200, // 181: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	198, // 182: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	198, // 183: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	201, // 184: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	201, // 185: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	174, // 186: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	159, // 187: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	28,  // 188: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	160, // 189: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	160, // 190: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	161, // 191: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	162, // 192: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	174, // 193: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	201, // 194: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	202, // 195: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	174, // 196: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	174, // 197: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	174, // 198: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	97,  // 199: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	174, // 200: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	8,   // 201: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 202: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	15,  // 203: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	18,  // 204: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	21,  // 205: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	25,  // 206: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	157, // 207: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	139, // 208: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	148, // 209: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	150, // 210: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	141, // 211: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	145, // 212: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	153, // 213: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	155, // 214: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	29,  // 215: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	31,  // 216: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	33,  // 217: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	35,  // 218: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	37,  // 219: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	40,  // 220: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	44,  // 221: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	46,  // 222: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	48,  // 223: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	50,  // 224: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	54,  // 225: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	56,  // 226: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	60,  // 227: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	62,  // 228: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	64,  // 229: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	66,  // 230: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	70,  // 231: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	68,  // 232: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	72,  // 233: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	74,  // 234: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	76,  // 235: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	42,  // 236: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	94,  // 237: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	106, // 238: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	110, // 239: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	112, // 240: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	114, // 241: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	116, // 242: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	118, // 243: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	120, // 244: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	123, // 245: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	125, // 246: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	129, // 247: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	131, // 248: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	133, // 249: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	135, // 250: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	137, // 251: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	127, // 252: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	78,  // 253: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	80,  // 254: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	86,  // 255: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	88,  // 256: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	90,  // 257: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	103, // 258: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	101, // 259: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 260: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 261: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 262: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	10,  // 263: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 264: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	16,  // 265: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	19,  // 266: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	22,  // 267: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	26,  // 268: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	158, // 269: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	140, // 270: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	149, // 271: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	151, // 272: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	143, // 273: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	146, // 274: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	154, // 275: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	156, // 276: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	30,  // 277: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	32,  // 278: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	34,  // 279: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	36,  // 280: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	38,  // 281: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	41,  // 282: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	45,  // 283: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	47,  // 284: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	49,  // 285: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	51,  // 286: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	55,  // 287: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	57,  // 288: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	61,  // 289: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	63,  // 290: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	65,  // 291: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	67,  // 292: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	71,  // 293: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	69,  // 294: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	73,  // 295: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	75,  // 296: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	77,  // 297: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	43,  // 298: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	95,  // 299: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	107, // 300: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	111, // 301: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	113, // 302: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	115, // 303: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	117, // 304: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	119, // 305: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	121, // 306: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	124, // 307: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	126, // 308: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	130, // 309: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	132, // 310: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	134, // 311: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	136, // 312: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	138, // 313: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	128, // 314: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	79,  // 315: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	81,  // 316: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	87,  // 317: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	89,  // 318: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	91,  // 319: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	105, // 320: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	102, // 321: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 322: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 323: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 324: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	263, // [263:325] is the sub-list for method output_type
+	201, // [201:263] is the sub-list for method input_type
+	201, // [201:201] is the sub-list for extension type_name
+	201, // [201:201] is the sub-list for extension extendee
+	0,   // [0:201] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -15122,7 +15139,7 @@ func file_fanout_admin_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   170,
+			NumMessages:   171,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
