@@ -286,6 +286,26 @@ func testResolvedConflict(t *testing.T) {
 	m.a.hasNoConflicts()
 }
 
+func TestConflict_NamesVersions(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		m := startMasters(t, spec{own: true})
+		m.a.lead()
+		won, lost := image(1<<10, 1), image(1<<10, 1)
+		m.b.shows("app/web:2.4.0", m.a.push("app/web:2.4.0", won))
+		m.b.shows("app/web:2.5.0", m.a.push("app/web:2.5.0", lost))
+		m.b.kill()
+		m.gd.shows("app/web:live", m.a.push("app/web:live", won))
+		loser := m.b.push("app/web:live", lost)
+		m.b.start()
+		eventually(t, "the conflict is listed", func() error { return m.a.lists(loser) })
+		r, err := m.a.admin.Conflicts(t.Context(), &adminv1.ConflictsRequest{})
+		must(t, err)
+		if c := r.GetConflicts()[0]; c.GetWinner().GetVersion() != "2.4.0" || c.GetLoser().GetVersion() != "2.5.0" {
+			t.Errorf("the conflict is %v", c)
+		}
+	})
+}
+
 // A root can lose its leadership during a command, and then still answers from its own catalog.
 func TestChangeIsSeenByItsProposer(t *testing.T) {
 	inWorld(t, func(t *testing.T) {

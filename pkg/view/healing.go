@@ -3,6 +3,7 @@ package view
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -144,6 +145,10 @@ type Conflict struct {
 	Reason  string     `json:"reason"`
 }
 
+func (c Conflict) hasVersion() bool {
+	return cmp.Or(c.Winner.Version, c.Loser.Version, c.Now.Version) != ""
+}
+
 // Push is one side of a Conflict. An empty digest means that the tag was deleted.
 type Push struct {
 	Digest   string     `json:"digest"`
@@ -153,6 +158,8 @@ type Push struct {
 	PushedBy    string `json:"pushedBy,omitempty"`
 	PublishedBy string `json:"publishedBy,omitempty"`
 	Revision    uint64 `json:"revision,omitempty"`
+	// Version is a numbered tag of the same image, such as "2.5.0", if the ref's own tag says less.
+	Version string `json:"version,omitempty"`
 }
 
 // by returns who pushed, as far as it is known.
@@ -172,7 +179,7 @@ func (p Push) by() string {
 func ConflictsOf(r *adminv1.ConflictsResponse) Conflicts {
 	side := func(x *adminv1.ConflictSide) Push {
 		return Push{
-			Digest: x.GetDigest(), Site: x.GetSite(), PushedAt: moment(x.GetPushedAt()),
+			Digest: x.GetDigest(), Version: x.GetVersion(), Site: x.GetSite(), PushedAt: moment(x.GetPushedAt()),
 			PushedBy: x.GetPushedBy(), PublishedBy: x.GetPublishedBy(), Revision: x.GetRevision(),
 		}
 	}
@@ -193,10 +200,19 @@ func (c Conflicts) Text(s Style) string {
 	if len(c.Conflicts) == 0 {
 		return "No conflicts.\n"
 	}
+	head := []string{"REF", "WHAT", "DIGEST", "SITE", "PUSHED", "BY"}
+	withVersions := slices.ContainsFunc(c.Conflicts, Conflict.hasVersion)
+	if withVersions {
+		head = append(head, "VERSION")
+	}
 	var rows [][]cell
 	row := func(ref, what string, p Push) {
-		rows = append(rows, []cell{plain(ref), plain(what), plain(cmp.Or(p.Digest, "(deleted)")),
-			plain(p.Site), plain(stamp(p.PushedAt)), plain(p.by())})
+		cells := []cell{plain(ref), plain(what), plain(cmp.Or(p.Digest, "(deleted)")),
+			plain(p.Site), plain(stamp(p.PushedAt)), plain(p.by())}
+		if withVersions {
+			cells = append(cells, plain(p.Version))
+		}
+		rows = append(rows, cells)
 	}
 	for i, x := range c.Conflicts {
 		row(x.Ref, "lost", x.Loser)
@@ -212,8 +228,7 @@ func (c Conflicts) Text(s Style) string {
 			row(x.Ref, "current", x.Now)
 		}
 	}
-	return table(s, []string{"REF", "WHAT", "DIGEST", "SITE", "PUSHED", "BY"}, rows) +
-		"\nTo resolve a conflict, run: fanoutctl conflicts settle REF --keep DIGEST\n"
+	return table(s, head, rows) + "\nTo resolve a conflict, run: fanoutctl conflicts settle REF --keep DIGEST\n"
 }
 
 // ForgottenGroups is the document of `group forget`.

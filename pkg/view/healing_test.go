@@ -12,7 +12,7 @@ var digestC = "sha256:" + strings.Repeat("c", 64)
 
 func healingDocuments() map[string]document {
 	lost := &adminv1.ConflictSide{Digest: digestA, Site: "hq-b", PushedAt: before(time.Hour), PushedBy: "robot$ci"}
-	won := &adminv1.ConflictSide{Digest: digestB, Site: "hq-a", PushedAt: before(time.Hour), PublishedBy: "webhook", Revision: 40}
+	won := &adminv1.ConflictSide{Digest: digestB, Version: "1.4.2", Site: "hq-a", PushedAt: before(time.Hour), PublishedBy: "webhook", Revision: 40}
 	later := &adminv1.ConflictSide{Digest: digestC, Site: "hq-b", PushedAt: before(time.Minute), PublishedBy: "webhook (alice)", PushedBy: "alice", Revision: 42}
 	conflict := func(ref string, loser, winner, now *adminv1.ConflictSide) *adminv1.ConflictInfo {
 		return &adminv1.ConflictInfo{Ref: ref, Loser: loser, Winner: winner, Now: now, NotedAt: before(time.Hour), Reason: "pushed differently at two registries"}

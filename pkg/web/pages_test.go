@@ -30,7 +30,7 @@ func troubled() *fabric {
 	sha := func(s string) string { return "sha256:" + strings.Repeat(s, 16) }
 	f.conflicts = []*adminv1.ConflictInfo{{
 		Ref: "shop/web:2.4.1", Reason: "pushed at two registries within two seconds", NotedAt: timestamppb.Now(),
-		Winner: &adminv1.ConflictSide{Digest: sha("3f9a"), Site: "hq-a", PushedAt: timestamppb.Now(), PublishedBy: "webhook"}, Loser: &adminv1.ConflictSide{Digest: sha("77be"), Site: "hq-b", PushedAt: timestamppb.Now()},
+		Winner: &adminv1.ConflictSide{Digest: sha("3f9a"), Version: "2.4.1-7", Site: "hq-a", PushedAt: timestamppb.Now(), PublishedBy: "webhook"}, Loser: &adminv1.ConflictSide{Digest: sha("77be"), Site: "hq-b", PushedAt: timestamppb.Now()},
 	}}
 	f.deletions = []*adminv1.DeletionInfo{{Ref: "old/app:1", Site: "hq-a", State: "held", NotedAt: timestamppb.Now(), Digest: sha("11ab")}}
 	f.images = []*adminv1.ImagesResponse{
@@ -109,7 +109,7 @@ func everyPage(t *testing.T, b *browser.Browser) {
 			{"waits", "/rollout/waits", `document.querySelector('.command .copy') && document.querySelector('.hint').innerText.includes('fanoutctl ui')`},
 			{"links", "/links", `document.querySelectorAll('tbody tr').length === 5 && document.querySelector('main').innerText.includes(document.documentElement.lang === 'en' ? 'too old' : '版本过旧') && /(deltas saved|增量传输节省) 900\sGiB/.test(document.querySelector('main').innerText)`},
 			{"link", "/link/hq/gd", `document.querySelectorAll('.plot rect').length === 96 && document.querySelector('.plot .limit').getAttribute('d').includes('M') && /41\.0\sGiB/.test(document.querySelector('main').innerText)`},
-			{"conflicts", "/conflicts", `document.querySelectorAll('.item').length === 2`},
+			{"conflicts", "/conflicts", `document.querySelectorAll('.item').length === 2 && document.querySelector('.side .version')?.textContent === '2.4.1-7'`},
 			{"events", "/events", `document.querySelector('main').innerText.includes('<script>alert(1)</script>')`},
 		} {
 			p.Go(t, at.hash)

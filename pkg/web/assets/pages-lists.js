@@ -8,7 +8,7 @@ import { bytes, count, short, stamp, timeOfDay } from "./format.js";
 import { reasonName } from "./reasons.js";
 import { original, said } from "./sentences.js";
 import { t } from "./words.js";
-import { command, image, link, loading, refLink, section, table } from "./parts.js";
+import { command, image, link, loading, refLink, section, table, versionWord } from "./parts.js";
 
 const mostImages = 500;
 
@@ -74,8 +74,10 @@ export function conflictsPage(live) {
   };
 }
 
-const side = (ref, word, p, state) => h("div", { class: "side" }, stateWord(state, word), h("code", { class: "digest" }, p.digest), h("span", { class: "quiet" }, [p.site ? t("images.at", p.site) : "", p.pushedAt ? t("conflicts.pushed", stamp(p.pushedAt)) : "", p.publishedBy ? t("rollouts.by", p.publishedBy) : ""].filter(Boolean).join(" · ")),
-  h("div", {}, action("settle", { ref, keep: p.digest }, t("ask.settle", ref, short(p.digest))) || command(`fanoutctl conflicts settle ${ref} --keep ${p.digest}`)));
+const side = (ref, word, p, state) => h("div", { class: "side" }, stateWord(state, word),
+  h("code", { class: "digest" }, versionWord(p.version), p.digest),
+  h("span", { class: "quiet" }, [p.site ? t("images.at", p.site) : "", p.pushedAt ? t("conflicts.pushed", stamp(p.pushedAt)) : "", p.publishedBy ? t("rollouts.by", p.publishedBy) : ""].filter(Boolean).join(" · ")),
+  h("div", {}, action("settle", { ref, keep: p.digest }, t("ask.settle", ref, p.version || short(p.digest))) || command(`fanoutctl conflicts settle ${ref} --keep ${p.digest}`)));
 
 const conflict = (c) => h("li", { class: "item" }, h("div", { class: "item-head" }, refLink(c.ref), h("span", { class: "quiet" }, timeOfDay(c.notedAt))), c.reason ? h("p", {}, said(c.reason)) : null,
   h("div", { class: "sides" }, side(c.ref, t("conflicts.won"), c.winner, "succeeded"), side(c.ref, t("conflicts.lost"), c.loser, "conflict")));

@@ -34,16 +34,16 @@ func (s *RecordHandlers) Conflicts(
 ) (*adminv1.ConflictsResponse, error) {
 	return atHeadquarters(ctx, s.Base, "ask for conflicts", route.ReadCatalog, req, adminv1.AdminServiceClient.Conflicts,
 		func(context.Context, *adminv1.ConflictsRequest, string) (*adminv1.ConflictsResponse, error) {
-			resp := &adminv1.ConflictsResponse{}
+			resp, versions := &adminv1.ConflictsResponse{}, s.Overview.Versions()
 			for c := range s.Node.Catalog().AllConflicts() {
-				resp.Conflicts = append(resp.Conflicts, conflictInfo(s.Desired, c))
+				resp.Conflicts = append(resp.Conflicts, conflictInfo(s.Desired, versions, c))
 			}
 			return resp, nil
 		})
 }
 
 // conflictInfo describes a conflict, and what its ref shows now.
-func conflictInfo(view *desired.View, c *catalogv1.Conflict) *adminv1.ConflictInfo {
+func conflictInfo(view *desired.View, versions *overview.Versions, c *catalogv1.Conflict) *adminv1.ConflictInfo {
 	ref := catalog.Ref{Repository: c.GetRepository(), Tag: c.GetTag()}
 	_, rec := view.Record(ref)
 	info := &adminv1.ConflictInfo{
@@ -64,6 +64,9 @@ func conflictInfo(view *desired.View, c *catalogv1.Conflict) *adminv1.ConflictIn
 	if info.Winner.GetPublishedBy() == "" && info.Now.GetDigest() == c.GetWinner() { // recorded by an early version
 		info.Winner.Site, info.Winner.PushedAt = info.Now.GetSite(), info.Now.GetPushedAt()
 		info.Winner.PublishedBy, info.Winner.PushedBy = info.Now.GetPublishedBy(), info.Now.GetPushedBy()
+	}
+	for _, side := range []*adminv1.ConflictSide{info.Loser, info.Winner, info.Now} {
+		side.Version = versions.Of(ref, side.GetDigest())
 	}
 	return info
 }

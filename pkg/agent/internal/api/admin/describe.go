@@ -256,9 +256,10 @@ func (s *StatusHandlers) describeSite(d *adminv1.DescribeResponse, view tree.Hea
 		}
 		d.Notes = append(d.Notes, note)
 	}
+	versions := s.Overview.Versions()
 	for c := range s.Node.Catalog().AllConflicts() {
 		if c.GetSite() == d.GetName() {
-			d.Conflicts = append(d.Conflicts, conflictInfo(s.Desired, c))
+			d.Conflicts = append(d.Conflicts, conflictInfo(s.Desired, versions, c))
 		}
 	}
 }
@@ -275,8 +276,9 @@ func (s *StatusHandlers) describeRef(ctx context.Context, d *adminv1.DescribeRes
 		d.Notes = append(d.Notes, note)
 	}
 	d.Sites = s.Overview.WhereNow(ctx, nil, ref, rec).GetSites()
+	versions := s.Overview.Versions()
 	for c := range snap.Conflicts(ref) {
-		d.Conflicts = append(d.Conflicts, conflictInfo(s.Desired, c))
+		d.Conflicts = append(d.Conflicts, conflictInfo(s.Desired, versions, c))
 	}
 	d.Policy = snap.PolicyFor(ref.Repository)
 	d.Rollouts = s.findRollouts(func(r *catalogv1.Rollout) bool {
