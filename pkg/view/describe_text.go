@@ -257,6 +257,7 @@ func (d Describe) writeSite(b *described) {
 	}
 	b.line("Role", role)
 	b.writeState(m.State, strings.Join(m.remarks(d.AsOf), "; "), m.Revision, m.Lag, m.LagSeconds)
+	b.line("Fix", m.Mend)
 	registry := m.Registry
 	if m.RegistryType != "" {
 		registry = strings.TrimSpace(registry + " (" + m.RegistryType + ")")

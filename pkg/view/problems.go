@@ -187,8 +187,11 @@ func (l *problemList) addGroups(t Tree) {
 		for _, m := range g.Members {
 			for _, p := range m.problems(g.Group, t.AsOf) {
 				stateExplained = stateExplained || p.State != ""
-				isEffect := listedByRef[p.Cause] || silenceExplained && p.isSilence()
-				if !isEffect {
+				switch {
+				case listedByRef[p.Cause], silenceExplained && p.isSilence(): // only an effect
+				case p.Cause == causeUnheard && m.isAwaited():
+					l.add(awaitedBy(g.Group, m))
+				default:
 					l.add(asDecision(p))
 				}
 			}
@@ -221,7 +224,8 @@ func (l *problemList) addOutage(t Tree, at placed, outages map[string]int) bool 
 	if !g.isDown() {
 		return false
 	}
-	if i, hidden := outages[cmp.Or(g.Parent, parentPath(g.Group))]; hidden {
+	parent := cmp.Or(g.Parent, parentPath(g.Group))
+	if i, hidden := outages[parent]; hidden {
 		began := l.all[i].Since
 		wasDownBefore := began != nil && g.LastContact != nil && began.Sub(*g.LastContact) > sameOutage
 		if !wasDownBefore {
@@ -229,6 +233,14 @@ func (l *problemList) addOutage(t Tree, at placed, outages map[string]int) bool 
 			l.affect(i, g.Group)
 			return true
 		}
+	}
+	if g.isAwaited() {
+		if at.depth == 0 { // the tree does not have the parent
+			parent = g.Group
+		}
+		outages[g.Group] = l.add(awaitedBy(parent, g.Members[0]))
+		l.affect(outages[g.Group], g.Group)
+		return true
 	}
 	p := g.Members[0].stateProblem(g.Group)
 	anyUnexplained := slices.ContainsFunc(g.Members, func(m Member) bool { return m.stateProblem(g.Group).isSilence() })
@@ -239,19 +251,43 @@ func (l *problemList) addOutage(t Tree, at placed, outages map[string]int) bool 
 	return true
 }
 
+// isAwaited reports whether a site has not reported to a new leader yet. It may well be healthy: the leader calls it
+// unreachable only when it has had the time to report.
+func (m Member) isAwaited() bool { return states.Site(m.State) == states.SiteUnknown && m.Cause == "" }
+
+// isAwaited reports whether no site of the group has reported to a new leader yet.
+func (g Group) isAwaited() bool {
+	return !slices.ContainsFunc(g.Members, func(m Member) bool { return !m.isAwaited() })
+}
+
+// awaitedBy returns the one problem of a group whose new leader lacks some reports, such as that of m. It blames none of
+// those sites, but keeps the list from being empty while their state is not known.
+func awaitedBy(group string, m Member) Problem {
+	return Problem{Cause: causeUnheard, Severity: SeverityError, Subject: Subject{Group: group}, State: m.State,
+		Summary: m.Reason, Sentences: Sentences{Summary: m.Sentences.Reason}, Command: "fanoutctl tree " + group}
+}
+
+// OutagesOf returns, for each group that can't report because a group above it is down, the problem of that group.
+func OutagesOf(problems []Problem) map[string]Problem {
+	outages := map[string]Problem{}
+	for _, p := range problems {
+		isOutage := p.State != "" && states.Site(p.State).Silent() && p.Cause != causeUnheard
+		if !isOutage {
+			continue
+		}
+		for _, group := range p.Affected {
+			outages[group] = p
+		}
+	}
+	return outages
+}
+
 // redirectFixes gives the sites behind a group that is down the fix of that group, since their own agents may well run.
 func (t *Tree) redirectFixes() {
 	if !slices.ContainsFunc(t.Groups, Group.isDown) {
 		return
 	}
-	outages := map[string]Problem{} // by the affected group
-	for _, p := range t.Problems() {
-		if p.isSilence() {
-			for _, group := range p.Affected {
-				outages[group] = p
-			}
-		}
-	}
+	outages := OutagesOf(t.Problems())
 	for _, g := range t.Groups {
 		for i, m := range g.Members {
 			if p := outages[g.Group]; p.Fix != "" && m.stateProblem(g.Group).isSilence() {

@@ -91,31 +91,37 @@ func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletion
 	return d
 }
 
-// withSilentSites replaces the groups that are down by their sites, and adds the sites that they hide. Scripts look for
-// the name of a site in the list.
+// withSilentSites replaces the groups that are down or wait for reports by their silent sites, and adds the sites that they
+// hide. Scripts look for the name of a site in the list.
 func (t Tree) withSilentSites(about []string, alike []Problem) []string {
-	down := map[string]bool{}
+	concerned := map[string]bool{}
 	for _, p := range alike {
 		if !states.Site(p.State).Silent() {
 			continue
 		}
 		for _, group := range append([]string{p.Subject.Group}, p.Affected...) {
-			down[group] = true
+			concerned[group] = true
 		}
 	}
-	about = slices.Clone(about)
+	var sites []string
+	replaced := map[string]bool{}
 	for _, g := range t.Groups {
-		if !down[g.Group] || !g.isDown() {
+		if !concerned[g.Group] {
 			continue
 		}
-		about = slices.DeleteFunc(about, func(name string) bool { return name == g.Group })
+		down, waits := g.isDown(), alike[0].Cause == causeUnheard
+		replaced[g.Group] = down || waits
 		for _, m := range g.Members {
-			if !slices.Contains(about, m.Site) {
-				about = append(about, m.Site)
+			silent := down || waits && m.isAwaited()
+			if silent && !slices.Contains(about, m.Site) {
+				sites = append(sites, m.Site)
 			}
 		}
 	}
-	return about
+	if len(sites) == 0 {
+		return about
+	}
+	return append(slices.DeleteFunc(slices.Clone(about), func(name string) bool { return replaced[name] }), sites...)
 }
 
 func (d *Status) count(sites []Member) {

@@ -202,6 +202,35 @@ Unhealthy
 	}
 }
 
+// TestStatus_NewLeader: sites that have not reported to a new leader yet are not blamed, and not all is well either.
+func TestStatus_NewLeader(t *testing.T) {
+	awaited := func(site string) Member { return Member{Site: site, State: "unknown", Reason: "no report yet"} }
+	starting := Member{Site: "hq-c", State: "unknown", Cause: "not-heard-of", Reason: "it has just started"}
+	tree := Tree{AsOf: &statusNow, Groups: []Group{
+		{Group: "hq", State: "unknown", Answers: true, Members: []Member{{Site: "hq-a", State: "synced"}, awaited("hq-b")}},
+		{Group: "hq/gd", State: "unknown", Members: []Member{awaited("gd-a")}},
+		{Group: "hq/gd/sz", State: "unknown", Members: []Member{awaited("sz-a")}},
+	}}
+	const want = `hq: 1 of 4 sites healthy.
+
+Unhealthy
+  hq: unknown: no report yet; this also affects hq/gd, hq/gd/sz
+    $ fanoutctl tree hq
+    see docs/reference/causes.md#not-heard-of
+`
+	d := StatusOf(tree, Rollouts{}, Conflicts{}, Deletions{})
+	if diff := cmp.Diff(want, d.Text(Style{})); diff != "" {
+		t.Error(diff)
+	}
+	if diff := cmp.Diff([]string{"hq-b", "gd-a", "sz-a"}, d.Unhealthy[0].About); diff != "" {
+		t.Errorf("JSON must name each silent site: %s", diff)
+	}
+	tree.Groups[0].Members[1] = starting
+	if got := tree.Problems(); len(got) != 2 || got[0].ID != "not-heard-of:hq:hq-c" {
+		t.Errorf("a site that reports that it starts must keep its own problem: %+v", got)
+	}
+}
+
 func TestTree_CityHasTheFixOfItsProvince(t *testing.T) {
 	var r adminv1.TreeResponse
 	for _, path := range []string{"hq/gd", "hq/gd/sz", "hq/hn"} {

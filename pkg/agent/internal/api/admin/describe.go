@@ -130,6 +130,7 @@ func (s *StatusHandlers) describe(ctx context.Context, name, actor, noRoot strin
 		sources = slices.DeleteFunc(sources, func(t *eventSource) bool { return t.site != s.Config.Site })
 	} else {
 		if x.kind != kindRef {
+			s.describeOutage(d, group)
 			s.describeActivity(ctx, d, group, site, actor)
 		}
 		if cut := s.Overview.CutOff(); cut != nil {
@@ -139,6 +140,21 @@ func (s *StatusHandlers) describe(ctx context.Context, name, actor, noRoot strin
 	events := q.gather(peers.OnBehalf(ctx, actor), sources)
 	d.Events = events[max(0, len(events)-describeEvents):]
 	return d, nil
+}
+
+// describeOutage names the outage above a group, if that is why the group is silent.
+func (s *StatusHandlers) describeOutage(d *adminv1.DescribeResponse, group string) {
+	outages := s.Overview.Outages()
+	outage, hidden := outages.Hiding(group)
+	if !hidden {
+		return
+	}
+	outages.RedirectMembers(d.GetGroup())
+	note := fmt.Sprintf("%s can't report, because %s is down; its own agents may well run", group, outage.Subject.Group)
+	if outage.Fix != "" {
+		note += "; fix: " + outage.Fix
+	}
+	d.Notes = append(d.Notes, note)
 }
 
 // describeActivity asks for what is not reported regularly: who has a vote, and what is being fetched.

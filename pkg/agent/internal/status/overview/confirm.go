@@ -22,6 +22,10 @@ func (o *Overview) WhereNow(
 		w.Sites = slices.DeleteFunc(w.Sites, func(s *adminv1.SiteRef) bool { return !grouppath.Within(s.GetGroup(), top) })
 		w.Unpublished, w.Unread, w.Notes = nil, nil, nil // they are about groups that the caller may not view
 	}
+	outages := o.Outages()
+	for _, s := range w.GetSites() {
+		s.Trouble = outages.Redirect(s.GetGroup(), s.GetTrouble())
+	}
 	if !req.GetReported() {
 		o.Confirm(ctx, req.GetWatch(), Reported{Record: rec, Sites: w.GetSites()})
 	}

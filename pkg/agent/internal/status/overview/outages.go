@@ -1,0 +1,75 @@
+package overview
+
+import (
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// Outages explains the silence of the groups behind one that is down, for one answer. An answer that lacks the groups
+// above needs this, since its reader can't find the cause.
+type Outages struct {
+	// byGroup reads the whole tree, so it is called only for a site that is silent.
+	byGroup func() map[string]view.Problem
+}
+
+// Outages returns the outages in the list of problems.
+func (o *Overview) Outages() Outages {
+	return Outages{sync.OnceValue(func() map[string]view.Problem {
+		return view.OutagesOf(view.TreeOf(o.Tree("")).Problems())
+	})}
+}
+
+// Hiding returns the outage because of which a group can't report, if there is one.
+func (x Outages) Hiding(group string) (view.Problem, bool) {
+	p, hidden := x.byGroup()[group]
+	return p, hidden
+}
+
+// Redirect returns the problem of a site of a group. If the site is silent behind an outage, the result has the fix of
+// that outage, since the site's own agent may well run.
+func (x Outages) Redirect(group string, t *treev1.Trouble) *treev1.Trouble {
+	if causes.Exact(t) != causes.CauseUnreachable {
+		return t
+	}
+	outage, hidden := x.Hiding(group)
+	if !hidden || outage.Fix == "" {
+		return t
+	}
+	t = proto.CloneOf(t)
+	t.Mend, t.MendSentence = outage.Fix, fixSentence(outage)
+	return t
+}
+
+// RedirectMembers is Redirect for the members of some groups.
+func (x Outages) RedirectMembers(groups ...*adminv1.TreeGroup) {
+	for _, g := range groups {
+		for _, m := range g.GetMembers() {
+			m.Trouble = x.Redirect(g.GetGroup(), m.GetTrouble())
+		}
+	}
+}
+
+// fixSentence returns the fix of a problem for translations. It is nil unless all of its arguments are plain values.
+func fixSentence(p view.Problem) *sentence.Sentence {
+	fix := p.Sentences.Fix
+	if fix == nil {
+		return nil
+	}
+	s := &sentence.Sentence{Id: fix.ID, Text: p.Fix}
+	for _, arg := range fix.Args {
+		text, isPlain := arg.(string)
+		if !isPlain {
+			return nil
+		}
+		s.Args = append(s.Args, &sentence.Sentence{Text: text})
+	}
+	return s
+}
