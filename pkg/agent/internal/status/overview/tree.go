@@ -46,6 +46,9 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	}
 	o.addEstimates(t.GetGroups(), view.Groups)
 	setWorst(t.GetGroups())
+	if top != "" {
+		o.Outages().RedirectMembers(t.GetGroups()...)
+	}
 	t.Unpublished, t.UnpublishedTotal = o.UnpublishedPushes(view)
 	t.Unpublished = t.GetUnpublished()[:min(len(t.GetUnpublished()), maxUnpublished)]
 	t.Unread = o.UnreadRegistries()
@@ -142,6 +145,8 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		if m.Trouble = o.Away(h); refusedBy(m) {
 			m.Reason = m.GetTrouble().GetSummary()
 		}
+	} else if h.GetStarting() && states.OfSite(h) == states.SiteUnknown && m.GetTrouble() == nil {
+		m.Trouble = &treev1.Trouble{Cause: causes.CauseUnheard} // unlike a site that is only awaited, it says so itself
 	}
 	if h.GetRegistryType() != "none" && status.HasReported(h) {
 		m.Lag, m.LagSeconds = max(head, h.GetRevision())-h.GetRevision(), o.Lag(h).Seconds()

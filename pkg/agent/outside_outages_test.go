@@ -1,0 +1,96 @@
+package agent
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// status returns what fanoutctl status makes of the tree of a group.
+func (s *site) status(group string) view.Status {
+	s.t.Helper()
+	stream, err := s.admin.Tree(s.t.Context(), &adminv1.TreeRequest{Group: group})
+	must(s.t, err)
+	r, err := stream.Recv()
+	must(s.t, err)
+	return view.StatusOf(view.TreeOf(r), view.Rollouts{}, view.Conflicts{}, view.Deletions{})
+}
+
+// TestOutage_NewLeaders: three machines lose power, with leaders among them. A city at rest needs many seconds to find the
+// new leader. Meanwhile it is not blamed, and status does not say that all is well.
+func TestOutage_NewLeaders(t *testing.T) {
+	for name, off := range map[string][]string{
+		"of both":         {"gd-a", "hq-a", "zh-a"},
+		"of headquarters": {"gd-b", "hq-a", "zh-a"},
+		"of the province": {"gd-a", "hq-c", "zh-a"},
+	} {
+		t.Run(name, func(t *testing.T) { inWorld(t, func(t *testing.T) { testNewLeaders(t, off) }) })
+	}
+}
+
+func testNewLeaders(t *testing.T, off []string) {
+	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "hq-b", group: "hq"}, spec{name: "hq-c", group: "hq"},
+		spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"}, spec{name: "gd-c", group: "hq/gd"},
+		spec{name: "sz-a", group: "hq/gd/sz"}, spec{name: "zh-a", group: "hq/gd/zh"})
+	stepByStep(sites["hq-a"].lead, sites["gd-a"].lead)
+	for _, name := range off {
+		sites[name].host.PowerOff()
+		sites[name].kill()
+	}
+	time.Sleep(6 * time.Second) // until the others have noticed
+
+	var blamed []string
+	for range 100 {
+		status := sites["hq-b"].status("")
+		blamed = nil
+		for _, p := range status.Problems {
+			blamed = append(blamed, p.Subject.Site)
+			if healthy := p.Subject.Site != "" && !slices.Contains(off, p.Subject.Site); healthy {
+				t.Fatalf("a healthy site is blamed:\n%s", status.Text(view.Style{}))
+			}
+		}
+		if status.Well() {
+			t.Fatal("status says that all is well")
+		}
+		time.Sleep(time.Second)
+	}
+	if slices.Sort(blamed); !slices.Equal(blamed, off) {
+		t.Errorf("in the end, status blames %q", blamed)
+	}
+
+	r, err := sites["hq-b"].admin.Episodes(t.Context(), &adminv1.EpisodesRequest{})
+	must(t, err)
+	var recorded []string
+	for _, e := range r.GetEpisodes() {
+		recorded = append(recorded, e.GetSite())
+	}
+	if slices.Sort(recorded); !slices.Equal(recorded, off) {
+		t.Errorf("the history is %v", r.GetEpisodes())
+	}
+}
+
+// TestOutage_CityHasTheFixOfItsProvince: also an answer that is only about the city names the province.
+func TestOutage_CityHasTheFixOfItsProvince(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"},
+			spec{name: "sz-a", group: "hq/gd/sz", fake: true})
+		hq := sites["hq-a"]
+		sites["sz-a"].faulty.Stop()
+		hq.push("app/web:1", image(1<<10, 1))
+		hq.where("app/web:1", "sz-a", inState("failed"))
+		stepByStep(sites["gd-a"].kill)
+
+		const fix = "start the agent of gd-a"
+		hq.describes("sz-a", "Fix: "+fix, "because hq/gd is down")
+		hq.describes("hq/gd/sz", fix, "because hq/gd is down")
+		hq.where("app/web:1", "sz-a", func(s view.Site) error { return says(s.Mend, fix) })
+		hq.push("app/web:2", image(1<<10, 1))
+		hq.where("app/web:2", "hq-a", inState("delivered"))
+		hq.whySays("app/web:2", "sz-a", "start the agents of hq/gd,")
+		must(t, says(hq.status("hq/gd/sz").Problems[0].Fix, fix))
+	})
+}
