@@ -155,12 +155,20 @@ func (h History) Tells(ev Event) bool {
 	if ev.Time == nil || !slices.Contains(recorded, ev.Reason) {
 		return false
 	}
-	return ev.Time.After(h.AsOf) || slices.ContainsFunc(h.Episodes, func(e Episode) bool {
-		start, end := e.reasons()
-		during := e.Start.Sub(*ev.Time) < sameEvent && (e.End == nil || ev.Time.Sub(*e.End) < sameEvent)
-		ownOutage := e.groupLost && e.Subject.Site == ev.Site
-		return during && !ownOutage && (ev.Reason == start || ev.Reason == end)
-	})
+	return ev.Time.After(h.AsOf) || slices.ContainsFunc(h.Episodes, func(e Episode) bool { return e.tells(ev) })
+}
+
+// tells reports whether an event is the start or the end of the episode. The events of a site that was cut off are not,
+// since they are about what it saw meanwhile.
+func (e Episode) tells(ev Event) bool {
+	if e.groupLost && e.Subject.Site == ev.Site {
+		return false
+	}
+	start, end := e.reasons()
+	sameReason := ev.Reason == start || ev.Reason == end
+	afterStart := e.Start.Sub(*ev.Time) < sameEvent
+	beforeEnd := e.End == nil || ev.Time.Sub(*e.End) < sameEvent
+	return sameReason && afterStart && beforeEnd
 }
 
 func (e Episode) who() string {

@@ -37,12 +37,7 @@ type sight struct {
 }
 
 func (s *sight) update(tree view.Tree, problems []view.Problem, now time.Time) {
-	behindOutage := map[string]bool{}
-	for _, p := range problems {
-		for _, group := range p.Affected {
-			behindOutage[group] = behindOutage[group] || states.Site(p.State).Silent() && p.State != ""
-		}
-	}
+	outages := view.OutagesOf(problems)
 	next := make(map[subject]contact, len(s.subjects))
 	note := func(x subject, silent bool, lastContact *time.Time) {
 		c, known := s.subjects[x]
@@ -50,12 +45,12 @@ func (s *sight) update(tree view.Tree, problems []view.Problem, now time.Time) {
 		if !known || c.silent != silent || clockWentBack {
 			c = contact{silent: silent, since: now}
 		}
-		cameAndWent := s.subjects != nil && lastContact != nil && lastContact.After(s.now) && !lastContact.After(now)
+		_, behindOutage := outages[x.group]
 		switch {
 		case !silent:
-		case behindOutage[x.group]:
+		case behindOutage:
 			c.hidden = now
-		case cameAndWent:
+		case s.sinceLastLook(lastContact, now): // it came and went, so it had a way to report
 			c.hidden = time.Time{}
 		case !known && x.group != s.own:
 			c.hidden = now
@@ -72,6 +67,14 @@ func (s *sight) update(tree view.Tree, problems []view.Problem, now time.Time) {
 		note(subject{group: g.Group}, allSilent, g.LastContact)
 	}
 	s.now, s.subjects = now, next
+}
+
+// sinceLastLook reports whether a time is between the previous update and now.
+func (s *sight) sinceLastLook(t *time.Time, now time.Time) bool {
+	if t == nil || s.subjects == nil {
+		return false
+	}
+	return t.After(s.now) && !t.After(now)
 }
 
 // believes reports whether a problem in the list is more than a report that has not arrived yet.
