@@ -98,6 +98,20 @@ func TestEpisodes_TheLeaderDies(t *testing.T) {
 	})
 }
 
+func TestEpisodes_AGroupJoins(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := lay(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
+		hq := sites["hq"]
+		stepByStep(hq.start, sites["gd"].start, func() { hq.kill(); hq.start() })
+		r, err := hq.admin.Episodes(t.Context(), &adminv1.EpisodesRequest{})
+		must(t, err)
+		h := view.HistoryOf(r)
+		if later := h.GroupRecordedSince["hq/gd"].Sub(h.RecordedSince); (later - 2*time.Minute).Abs() > 10*time.Second {
+			t.Errorf("a group that joined after two minutes is recorded since %s after the start", later)
+		}
+	})
+}
+
 func TestEpisodes_ALinkFlaps(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
@@ -172,6 +186,11 @@ func TestEpisodes_WithinTheRole(t *testing.T) {
 				if _, err := ann.Episodes(t.Context(), &adminv1.EpisodesRequest{Of: of}); status.Code(err) != codes.PermissionDenied {
 					t.Errorf("%s is not denied at %s: %v", of, at, err)
 				}
+			}
+			r, err := ann.Episodes(t.Context(), &adminv1.EpisodesRequest{})
+			must(t, err)
+			if groups := r.GetGroupRecordedSince(); len(groups) != 1 || groups["hq/gd"] == nil {
+				t.Errorf("%s names the groups %v", at, groups)
 			}
 		}
 	})

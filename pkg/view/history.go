@@ -21,6 +21,9 @@ type History struct {
 	AsOf  time.Time `json:"asOf"`
 	// RecordedSince is when the group began to record. Nothing is known of the time before.
 	RecordedSince time.Time `json:"recordedSince"`
+	// GroupRecordedSince has that time for each group, which is later if the group has joined since. Nothing is known of
+	// a group that is missing here.
+	GroupRecordedSince map[string]time.Time `json:"groupRecordedSince,omitempty"`
 	// Volatile means that a restart of the leader would lose the latest episodes.
 	Volatile bool      `json:"volatile,omitempty"`
 	Episodes []Episode `json:"episodes"`
@@ -50,8 +53,12 @@ type Episode struct {
 
 // HistoryOf converts a response.
 func HistoryOf(r *adminv1.EpisodesResponse) History {
-	h := History{Since: r.GetSince().AsTime(), AsOf: r.GetAsOf().AsTime(),
-		RecordedSince: cmp.Or(r.GetRecordedSince(), r.GetAsOf()).AsTime(), Volatile: r.GetVolatile(), Episodes: []Episode{}}
+	h := History{Since: r.GetSince().AsTime(), AsOf: r.GetAsOf().AsTime(), Volatile: r.GetVolatile(),
+		RecordedSince:      cmp.Or(r.GetRecordedSince(), r.GetAsOf()).AsTime(),
+		GroupRecordedSince: map[string]time.Time{}, Episodes: []Episode{}}
+	for group, since := range r.GetGroupRecordedSince() {
+		h.GroupRecordedSince[group] = since.AsTime()
+	}
 	for _, e := range r.GetEpisodes() {
 		h.Episodes = append(h.Episodes, episodeOf(e, r))
 	}

@@ -21,7 +21,8 @@ type historian interface {
 	Episodes(context.Context, *adminv1.EpisodesRequest) (*adminv1.EpisodesResponse, error)
 }
 
-// historySource has a part for each episode, and one for the rest of the document.
+// historySource has a part for each episode, one for the times since which the groups are recorded, and one for the rest
+// of the document. Only that one changes with each answer.
 func historySource(fabric Fabric) source {
 	return func(ctx context.Context, f *feed) error {
 		h, ok := fabric.(historian)
@@ -36,7 +37,8 @@ func historySource(fabric Fabric) source {
 		for _, e := range doc.Episodes {
 			p.put("e/"+e.ID+" "+e.Start.Format(time.RFC3339), e)
 		}
-		doc.Episodes = nil
+		p.put("recorded", doc.GroupRecordedSince)
+		doc.Episodes, doc.GroupRecordedSince = nil, nil
 		p.put("history", doc)
 		if err := p.into(f); err != nil {
 			return err

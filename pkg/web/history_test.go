@@ -35,6 +35,12 @@ func (f *fabric) Episodes(context.Context, *adminv1.EpisodesRequest) (*adminv1.E
 	for _, e := range r.GetEpisodes() {
 		e.Problem = e.GetCause() + ":" + e.GetGroup()
 	}
+	r.GroupRecordedSince = map[string]*timestamppb.Timestamp{}
+	for _, g := range f.tree.GetGroups() {
+		r.GroupRecordedSince[g.GetGroup()] = r.GetRecordedSince()
+	}
+	r.GroupRecordedSince["hq/province-07/city-02"] = ago(18) // it has joined today
+	delete(r.GroupRecordedSince, "hq/province-04/city-06")   // it has joined just now
 	return r, nil
 }
 
@@ -61,7 +67,8 @@ func historyBars(t *testing.T, b *browser.Browser) {
 				}
 			}
 			has("button", 5)
-			has(".was-unknown", 5)
+			has(".was-unknown", 6)
+			has(`.was-unknown[x="0"][width="250"]`, 1) // until 18 hours ago
 			has(".was-flapping", 1)
 			has(`.was-error[x="500"][width="125"]`, 1) // from 12 to 9 hours ago
 			p.Click(t, `[data-key="history hq/province-04/city-05"]`)
@@ -75,6 +82,7 @@ func historyBars(t *testing.T, b *browser.Browser) {
 			p.Click(t, `[data-key="history.all"]`)
 			has("button", len(f.tree.GetGroups()))
 			has(".was-affected", 2)
+			has(`.was-unknown[x="0"][width="1000"]`, 1)
 			p.Click(t, "#history-search")
 			p.Key(t, "04/city-04")
 			has("button", 1)

@@ -106,10 +106,11 @@ export function historyPage(live) {
       if (words) return fullName(group).toLowerCase().includes(words);
       return !large || everyGroup || i === 0 || its.some((e) => e.subject.group === group);
     });
+    const recordedSince = (/** @type {string} */ group) => Date.parse(parts.get("recorded")?.[group] || doc.asOf);
     const hidden = groups.length - shown.length;
     return swap(out, problem, doc.volatile ? h("p", { class: "callout" }, t("history.volatile")) : null, legend(),
       h("div", { class: "history" }, h("div", { class: "history-row history-head" }, axis(period)),
-        h("ul", {}, shown.map(([group, its]) => row(group, its, period, Date.parse(doc.recordedSince))))),
+        h("ul", {}, shown.map(([group, its]) => row(group, its, period, recordedSince(group))))),
       hidden > 0 ? h("p", { class: "quiet" }, t(words ? "history.unmatched" : "history.hidden", count(hidden))) : null);
   }
 

@@ -2,9 +2,11 @@ package admin
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -51,30 +53,32 @@ func (s *EventHandlers) episodes(ctx context.Context, req *adminv1.EpisodesReque
 	r := s.Recorder.Since(since)
 	r.Group = group
 	if group == "" {
-		r.Episodes = nil
+		r.Episodes, r.GroupRecordedSince = nil, nil
 		return r, nil
 	}
 	r.Episodes = slices.DeleteFunc(r.GetEpisodes(), func(e *catalogv1.Episode) bool {
 		ofOtherMember := e.GetGroup() == group && e.GetSite() != "" && e.GetSite() != site
 		return site != "" && ofOtherMember
 	})
-	r.Episodes = EpisodesAbout(r.GetEpisodes(), func(g string) bool {
+	LimitHistory(r, func(g string) bool {
 		named := g == group || site == "" && grouppath.Below(g, group)
 		return named && allow(g) == nil
 	})
 	return r, nil
 }
 
-// EpisodesAbout returns the episodes that some groups had or suffered from. They list no other group as affected.
-func EpisodesAbout(all []*catalogv1.Episode, wanted func(group string) bool) (out []*catalogv1.Episode) {
-	for _, e := range all {
+// LimitHistory leaves in an answer only the episodes that some groups had or suffered from, and no other group as affected.
+func LimitHistory(r *adminv1.EpisodesResponse, wanted func(group string) bool) {
+	var kept []*catalogv1.Episode
+	for _, e := range r.GetEpisodes() {
 		if len(e.GetAffected()) > 0 {
 			e = proto.CloneOf(e)
 			e.Affected = slices.DeleteFunc(e.GetAffected(), func(g string) bool { return !wanted(g) })
 		}
 		if wanted(e.GetGroup()) || len(e.GetAffected()) > 0 || e.GetCause() == view.NotRecorded {
-			out = append(out, e)
+			kept = append(kept, e)
 		}
 	}
-	return out
+	r.Episodes = kept
+	maps.DeleteFunc(r.GetGroupRecordedSince(), func(g string, _ *timestamppb.Timestamp) bool { return !wanted(g) })
 }

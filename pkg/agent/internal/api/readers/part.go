@@ -121,7 +121,7 @@ func (p part) Episodes(ctx context.Context, req *adminv1.EpisodesRequest) (*admi
 	if err != nil {
 		return nil, err
 	}
-	r.Episodes = admin.EpisodesAbout(r.GetEpisodes(), p.sees)
+	admin.LimitHistory(r, p.sees)
 	return r, nil
 }
 

@@ -46,8 +46,9 @@ type journal struct {
 	bytes    int                 // of all episodes
 	number   uint64              // the highest so far
 
-	recent map[string]*track // by problem
-	looked time.Time         // the last call of update
+	origins map[string]*episode // by group
+	recent  map[string]*track   // by problem
+	looked  time.Time           // the last call of update
 }
 
 // track follows a problem until samePause after its end. Its episode has no number while it is not notable.
@@ -56,23 +57,48 @@ type track struct {
 	seen    time.Duration
 }
 
+// isOver reports whether the problem has paused for so long that its return would be a new episode.
+func (t *track) isOver(now time.Time) bool {
+	end := t.episode.GetEnd()
+	return end != nil && now.Sub(end.AsTime()).Abs() > samePause
+}
+
 // newJournal continues the stored episodes.
 func newJournal(group string, stored []*episode, now time.Time) *journal {
-	j := &journal{group: group, sight: sight{own: group}, looked: now,
-		episodes: map[uint64]*episode{}, unsaved: map[uint64]bool{}, recent: map[string]*track{}}
+	j := &journal{group: group, sight: sight{own: group}, looked: now, episodes: map[uint64]*episode{},
+		unsaved: map[uint64]bool{}, origins: map[string]*episode{}, recent: map[string]*track{}}
 	for _, e := range stored {
 		j.put(e)
-		j.recent[e.GetProblem()] = &track{episode: e}
+		if isOrigin(e) {
+			j.origins[e.GetGroup()] = e
+		} else {
+			j.recent[e.GetProblem()] = &track{episode: e}
+		}
 	}
 	clear(j.unsaved)
-	if len(stored) == 0 {
-		j.put(&episode{Cause: view.NotRecorded, End: timestamppb.New(now)})
-	}
 	return j
 }
 
-// isOrigin reports whether an episode stands for all the time before the group began to record.
+// isOrigin reports whether an episode stands for all the time before its group was first seen.
 func isOrigin(e *episode) bool { return e.GetStart() == nil }
+
+// noteOrigins keeps one origin for each group of the tree.
+func (j *journal) noteOrigins(tree view.Tree, now time.Time) {
+	present := make(map[string]bool, len(tree.Groups))
+	for _, g := range tree.Groups {
+		present[g.Group] = true
+		if j.origins[g.Group] == nil {
+			j.origins[g.Group] = &episode{Cause: view.NotRecorded, Group: g.Group, End: timestamppb.New(now)}
+			j.put(j.origins[g.Group])
+		}
+	}
+	for group, origin := range j.origins {
+		if !present[group] {
+			j.drop(origin)
+			delete(j.origins, group)
+		}
+	}
+}
 
 // noteGap records a time in which the group had no leader that could look.
 func (j *journal) noteGap(from, to time.Time) {
@@ -84,11 +110,13 @@ func (j *journal) noteGap(from, to time.Time) {
 
 // update compares the journal with the present problems, and returns the episodes that have begun or ended.
 func (j *journal) update(tree view.Tree, problems []view.Problem, now time.Time) (news []*episode) {
+	j.noteOrigins(tree, now)
 	j.sight.update(tree, problems, now)
 	present := map[string]bool{}
 	for _, p := range problems {
 		e := j.describe(p)
-		if present[e.GetProblem()] || p.Severity == view.SeverityAdvice || !j.sight.believes(e) {
+		worthRecording := p.Severity != view.SeverityAdvice && j.sight.believes(e)
+		if !worthRecording || present[e.GetProblem()] {
 			continue
 		}
 		present[e.GetProblem()] = true
@@ -99,10 +127,9 @@ func (j *journal) update(tree view.Tree, problems []view.Problem, now time.Time)
 	for _, id := range slices.Sorted(maps.Keys(j.recent)) {
 		switch t := j.recent[id]; {
 		case present[id]:
+		case t.isOver(now):
+			delete(j.recent, id)
 		case t.episode.GetEnd() != nil:
-			if now.Sub(t.episode.GetEnd().AsTime()).Abs() > samePause {
-				delete(j.recent, id)
-			}
 		case t.episode.GetNumber() == 0 && j.echoesOutage(t.episode):
 			delete(j.recent, id)
 		case t.episode.GetNumber() == 0:
@@ -153,8 +180,7 @@ func (j *journal) startOf(p view.Problem, e *episode, now time.Time) time.Time {
 // observe notes that a problem exists, and reports whether its start is news.
 func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 	t := j.recent[e.GetProblem()]
-	pausedLong := t != nil && t.episode.GetEnd() != nil && start.Sub(t.episode.GetEnd().AsTime()).Abs() > samePause
-	if t == nil || pausedLong {
+	if t == nil || t.isOver(start) {
 		t = &track{}
 		j.recent[e.GetProblem()] = t
 	}

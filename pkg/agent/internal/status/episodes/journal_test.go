@@ -2,6 +2,7 @@ package episodes
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -48,7 +49,7 @@ func play(script string) string {
 		}
 	}
 	var out []string
-	for _, e := range j.all()[1:] {
+	for _, e := range slices.DeleteFunc(j.all(), isOrigin) {
 		text := fmt.Sprintf("%s %s x%d %d-", e.GetSite(), e.GetCause(), e.GetCount(), e.GetStart().GetSeconds()-evening.Unix())
 		if e.GetEnd() != nil {
 			text += fmt.Sprint(e.GetEnd().GetSeconds() - evening.Unix())
@@ -89,8 +90,32 @@ func TestJournal_ShortContact(t *testing.T) {
 	}
 }
 
+// A group has its origin from when it joins until it is forgotten, also under a new leader.
+func TestJournal_Origins(t *testing.T) {
+	var stored []*episode
+	for hour, step := range [][2]string{
+		{"forgotten", "hq 20, hq/p 20"},
+		{"ok", "hq 20, hq/p 20, hq/p/c 21"},
+		{"off", "hq 20, hq/p 20, hq/p/c 21"},
+		{"forgotten", "hq 20, hq/p 20"},
+	} {
+		now := evening.Add(time.Duration(hour) * time.Hour)
+		j := newJournal("hq", stored, now)
+		j.update(treeOf("ok", step[0]), nil, now)
+		stored = j.all()
+		var got []string
+		for _, e := range stored {
+			got = append(got, fmt.Sprint(e.GetGroup(), " ", e.GetEnd().AsTime().Hour()))
+		}
+		if strings.Join(got, ", ") != step[1] {
+			t.Errorf("after %d hours the origins are %q, want %q", hour, got, step[1])
+		}
+	}
+}
+
 func TestTrim(t *testing.T) {
-	j := newJournal("hq", nil, evening.Add(-2*Kept))
+	j := newJournal("hq", nil, evening)
+	j.noteOrigins(treeOf("ok", "ok"), evening.Add(-2*Kept))
 	add := func(group string, ago time.Duration) *episode {
 		at := timestamppb.New(evening.Add(-ago))
 		e := &episode{Group: group, Summary: strings.Repeat("x", maxSummary), Start: at, End: at}

@@ -183,15 +183,16 @@ func (r *Recorder) Since(since time.Time) *adminv1.EpisodesResponse {
 	now := r.now()
 	since = later(since, now.Add(-Kept))
 	out := &adminv1.EpisodesResponse{Since: timestamppb.New(since), AsOf: timestamppb.New(now), Site: r.Config.Site,
-		Volatile: r.Node.IsRoot() && !r.canSave()}
+		Volatile: r.Node.IsRoot() && !r.canSave(), GroupRecordedSince: map[string]*timestamppb.Timestamp{}}
 	for _, e := range *cmp.Or(r.current.Load(), new(r.Node.Catalog().Episodes())) {
 		switch {
 		case isOrigin(e):
-			out.RecordedSince = e.GetEnd()
+			out.GroupRecordedSince[e.GetGroup()] = e.GetEnd()
 		case e.GetEnd() == nil || !e.GetEnd().AsTime().Before(since):
 			out.Episodes = append(out.Episodes, e)
 		}
 	}
+	out.RecordedSince = out.GetGroupRecordedSince()[r.Config.Group]
 	slices.SortStableFunc(out.GetEpisodes(), func(a, b *episode) int { return a.GetStart().AsTime().Compare(b.GetStart().AsTime()) })
 	return out
 }
