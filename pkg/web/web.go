@@ -158,6 +158,7 @@ var files = sync.OnceValue(func() map[string]file {
 		body, _ := assets.ReadFile(path.Join("assets", e.Name()))
 		all[e.Name()] = newFile(e.Name(), body)
 	}
+	all[manualFile] = newFile(manualFile, manualPage(all[manualFile].body))
 	index := all["index.html"].body
 	for name, state := range map[string]string{loggedIn: "in", loggedOut: "out", withKey: "key"} {
 		all[name] = newFile(name, bytes.Replace(index, []byte("<html "), []byte(`<html data-login="`+state+`" `), 1))

@@ -54,6 +54,7 @@ function row(live, alike) {
       affected.length > 0 ? h("span", { class: "todo" }, t("needs.affected"), " ", names(affected, groupLink)) : null,
       fix ? h("span", { class: "todo" }, withCommands(t("ref.fix", fix))) : null,
       p.command ? h("span", { class: "todo" }, button || command(p.command)) : null,
-      h("span", { class: "todo quiet" }, t("needs.manual"), " ", h("code", {}, p.manual))),
+      h("span", { class: "todo quiet" }, t("needs.manual"), " ",
+        h("a", { href: "/assets/causes.html#" + encodeURIComponent(p.cause), target: "_blank" }, h("code", {}, p.manual)))),
     h("span", { class: "since quiet" }, since ? t("needs.since", timeOfDay(since)) : ""));
 }

@@ -1,0 +1,41 @@
+package web
+
+import (
+	"bytes"
+	"path"
+	"regexp"
+	"strings"
+
+	"github.com/yuin/goldmark"
+	"github.com/yuin/goldmark/extension"
+	"github.com/yuin/goldmark/parser"
+	"github.com/yuin/goldmark/renderer/html"
+
+	"github.com/fanout-io/fanout/docs/reference"
+)
+
+// manualFile is the page to which each problem links. The file in assets is only its frame.
+const manualFile = "causes.html"
+
+// linkToOtherPage matches a link in Markdown that leaves the page. Its groups are the text and the target.
+var linkToOtherPage = regexp.MustCompile(`\[([^]]+)\]\(([^#)][^)]*)\)`)
+
+// manualPage returns docs/reference/causes.md as HTML, within a frame.
+func manualPage(frame []byte) []byte {
+	// The programs have no other page of the manual, so a link to one becomes the name of its file.
+	source := linkToOtherPage.ReplaceAllStringFunc(reference.Causes, func(link string) string {
+		found := linkToOtherPage.FindStringSubmatch(link)
+		text, target := found[1], found[2]
+		if !strings.Contains(target, "://") {
+			target = path.Join("docs/reference", target)
+		}
+		return text + " (`" + target + "`)"
+	})
+	// The anchors are HTML, which is safe to keep: the source is part of the program, and has no data of users.
+	markdown := goldmark.New(goldmark.WithExtensions(extension.Table),
+		goldmark.WithParserOptions(parser.WithAutoHeadingID()), goldmark.WithRendererOptions(html.WithUnsafe()))
+	var body bytes.Buffer
+	_ = markdown.Convert([]byte(source), &body) // writing to memory never fails
+	text := strings.ReplaceAll(body.String(), "<th>", `<th scope="col">`) // for screen readers
+	return bytes.Replace(frame, []byte("<!-- causes.md -->"), []byte(text), 1)
+}
