@@ -183,6 +183,7 @@ spec:
 		l.at("/ref/shop/web:2.4.1", "it is everywhere", fmt.Sprintf(`document.querySelectorAll('.cell .good').length === %d`, len(sites)))
 		l.screenshot("ref-" + l.name)
 	}
+	problemsAndHistory(t, sites["sz-a"], looks)
 	keyboard(t, looks[0])
 	switches(t, looks[1])
 	for _, l := range looks {
@@ -210,6 +211,31 @@ spec:
 		l.at("/conflicts", "headquarters alone knows", `document.querySelector('.callout')`)
 		l.page.Close()
 	}
+}
+
+// problemsAndHistory stops a city for a while. The list of problems links to the manual, and the history has the outage.
+func problemsAndHistory(t *testing.T, city *site, looks []webLook) {
+	t.Helper()
+	const manualLink = `document.querySelector('.needs a[href$="#unreachable"]')`
+	city.stop()
+	for _, l := range looks {
+		l.at("/", "the city is a problem", manualLink)
+		l.screenshot("problems-" + l.name)
+		l.at("/history", "the outage is recorded", `document.querySelector('.history .was-error')`)
+		l.page.Click(t, `[data-key="history `+city.group+`"]`)
+		l.page.Wait(t, waitLimit, "the outage is listed", `document.querySelector('.history-details a')`)
+		l.screenshot("history-" + l.name)
+
+		l.at("/", "the city is still a problem", manualLink)
+		l.page.Eval(t, `void setTimeout(() => location.assign(`+manualLink+`.href))`)
+		l.page.Wait(t, waitLimit, "the manual shows the cause",
+			`document.querySelector('.manual tr:has(:target)')?.innerText.includes('FanoutSiteUnreachable')`)
+		l.audit("the manual")
+		l.page.Eval(t, `void setTimeout(() => location.assign('/'))`)
+		l.page.Wait(t, waitLimit, "the page is back", manualLink)
+	}
+	city.start()
+	looks[0].page.Wait(t, waitLimit, "the city is back", "!"+manualLink)
 }
 
 // followed measures how soon the page shows what its agent knows, when a group far below is frozen and
