@@ -36,7 +36,7 @@ const (
 	scaleLayer    = 10 << 10
 )
 
-// TestScale measures a large tree. It checks the guarantees, but sets no limit for a figure.
+// TestScale measures a large tree. It checks the guarantees. Only the scenario outage has limits for figures.
 func TestScale(t *testing.T) {
 	if *scaleCities == 0 {
 		t.Skip("run it with make sim-scale")
@@ -47,7 +47,12 @@ func TestScale(t *testing.T) {
 	run := func(name string, f func(*largeTree)) { // not in parallel, since processor time is that of the process
 		t.Run(name, func(t *testing.T) {
 			repeat := fmt.Sprintf("make sim-scale SCENARIOS=%s CITIES=%d, with the same SIMFLAGS", name, *scaleCities)
-			simulate(t, 1, repeat, func(s *sim) { f(startLargeTree(s)) })
+			simulate(t, 1, repeat, func(s *sim) {
+				if name == "outage" { // the limit for a link at rest includes TLS and signed records
+					s.certificates = 90 * 24 * time.Hour
+				}
+				f(startLargeTree(s))
+			})
 		})
 	}
 	run("steady", (*largeTree).steady)
@@ -56,6 +61,7 @@ func TestScale(t *testing.T) {
 	run("backlog", (*largeTree).backlog)
 	run("failover", (*largeTree).failover)
 	run("rest", (*largeTree).rest)
+	run("outage", (*largeTree).outage)
 	run("people", (*largeTree).people)
 	run("apply", (*largeTree).apply)
 }
