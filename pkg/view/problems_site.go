@@ -84,12 +84,18 @@ func (m Member) diskProblems() (out []Problem) {
 		if d == nil {
 			return
 		}
-		if level := notice.ReportedDisk(d.Free, d.Total); level != notice.None {
-			out = append(out, Problem{Cause: cause, Severity: severities[level], Args: map[string]string{"free": Bytes(d.Free)},
-				Summary: what + " has only " + Bytes(d.Free) + " free", Fix: "enlarge the disk, or keep fewer images there"})
+		level := notice.ReportedDisk(d.Free, d.Total)
+		if level == notice.None {
+			return
 		}
+		p := Problem{Cause: cause, Severity: severities[level], Args: map[string]string{"free": Bytes(d.Free)},
+			Summary: what + " has only " + Bytes(d.Free) + " free", Fix: "enlarge the disk, or keep fewer images there"}
+		if !d.LowSince.IsZero() {
+			p.Since = new(d.LowSince)
+		}
+		out = append(out, p)
 	}
-	oneDisk := m.Disk != nil && m.RegistryDisk != nil && *m.Disk == *m.RegistryDisk
+	oneDisk := m.Disk.looksLike(m.RegistryDisk)
 	dataFull, registryFull := m.Cause == "disk-full" && m.ExactCause == "", m.Cause == "registry-disk"
 	if oneDisk {
 		dataFull = dataFull || registryFull

@@ -79,10 +79,12 @@ const (
 func Reserve(total int64) int64 { return min(total/10, MaxReserve) }
 
 // Disk judges the free space of a disk. Images and the spool may fill it up to the reserve, and the spool a little
-// further, so that alone is only Early.
+// further, so that alone is only Early. Below MinFree, the disk counts as full.
 func Disk(free, total int64) Level {
 	switch reserve := Reserve(total); {
-	case free < max(reserve/2, MinFree):
+	case free < MinFree:
+		return Over
+	case free < reserve/2:
 		return Due
 	case free < 2*reserve:
 		return Early
@@ -90,14 +92,37 @@ func Disk(free, total int64) Level {
 	return None
 }
 
-// DiskSteps is in how many steps a site reports its free space. Otherwise each line of a log would cause a report.
-const DiskSteps = 200
+const (
+	// DiskSteps is in how many steps a site reports its free space. Otherwise each line of a log would cause a report.
+	DiskSteps = 200
+	// fineStep is the largest step of a disk that is nearly full, in bytes.
+	fineStep = 32 << 20
+)
 
-// ReportedDisk is Disk for free space that was rounded down to a step. On a large disk, one step can be half the
-// reserve, so the rounding alone must not make it Due.
+// DiskStep returns the step in which a site reports this much free space. One step of a large disk is more than its
+// whole reserve, so the steps are finer near the end.
+func DiskStep(free, total int64) int64 {
+	step := max(total/DiskSteps, 1)
+	if free/step*step < 2*Reserve(total) {
+		return min(step, fineStep)
+	}
+	return step
+}
+
+// RoundFree rounds free space down to a step, but not so far that a disk with room counts as full.
+func RoundFree(free, total int64) int64 {
+	rounded := free - free%DiskStep(free, total)
+	if free >= MinFree {
+		return max(rounded, MinFree)
+	}
+	return rounded
+}
+
+// ReportedDisk is Disk for free space that was rounded down. Older agents have no fine steps, and one step can be half
+// the reserve, so the rounding alone must not make it Due.
 func ReportedDisk(free, total int64) Level {
 	level := Disk(free, total)
-	if level == Due && free >= MinFree {
+	if level == Due {
 		return max(Early, Disk(free+total/DiskSteps, total))
 	}
 	return level

@@ -29,13 +29,7 @@ func DiskOf(e *env.Env, dir string) *treev1.Disk {
 	if !ok {
 		return nil
 	}
-	return &treev1.Disk{Free: inSteps(free, total), Total: total}
-}
-
-// inSteps rounds down to one of notice.DiskSteps.
-func inSteps(free, total int64) int64 {
-	step := max(total/notice.DiskSteps, 1)
-	return free / step * step
+	return &treev1.Disk{Free: notice.RoundFree(free, total), Total: total}
 }
 
 // WithFreeSpace adds the free space to an error of the embedded registry. Of a full disk such a registry says

@@ -90,7 +90,7 @@ func transferring(second int) *treev1.PendingRef {
 func TestSteadyDisk(t *testing.T) {
 	var told *treev1.Disk
 	for _, step := range [][2]int64{{500, 500}, {495, 495}, {500, 495}, {495, 495}, {505, 505}, {0, 0}, {5, 5}} {
-		if told = steadyDisk(told, &treev1.Disk{Free: step[0], Total: 1000}); told.GetFree() != step[1] {
+		if told = steadyDisk(told, &treev1.Disk{Free: step[0], Total: 1000}, time.Time{}); told.GetFree() != step[1] {
 			t.Errorf("%d are free, and %d are reported; want %d", step[0], told.GetFree(), step[1])
 		}
 	}

@@ -1,21 +1,23 @@
 package report
 
 import (
+	"cmp"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
 // addResources adds the disks, and all that expires, to a report.
 func (r *Health) addResources(h *treev1.SiteHealth) {
 	if now := time.Now(); now.Sub(r.measured) >= diskInterval {
-		r.measured, r.dataDisk = now, steadyDisk(r.dataDisk, local.DiskOf(r.Env, r.Config.DataDir))
+		r.measured, r.dataDisk = now, r.measure(r.dataDisk, r.Config.DataDir)
 		if r.Config.Registry.Type == "embedded" {
-			r.registryDisk = steadyDisk(r.registryDisk, local.DiskOf(r.Env, r.Config.Registry.Data))
+			r.registryDisk = r.measure(r.registryDisk, r.Config.Registry.Data)
 		}
 	}
 	h.Disk, h.RegistryDisk = r.dataDisk, r.registryDisk
@@ -26,12 +28,26 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 	}
 }
 
-// steadyDisk returns what to report of a disk. Less free space is reported at once, and more only if it is a
-// hundredth of the disk. Otherwise a disk at the edge of a step would be reported again and again.
-func steadyDisk(told, now *treev1.Disk) *treev1.Disk {
-	if more := now.GetFree() - told.GetFree(); now.GetTotal() == told.GetTotal() && told.GetFree() > 0 &&
-		more > 0 && more < now.GetTotal()/100 {
+// measure returns what to report of the disk of a folder. told is what was reported before.
+func (r *Health) measure(told *treev1.Disk, dir string) *treev1.Disk {
+	return steadyDisk(told, local.DiskOf(r.Env, dir), r.Env.Now())
+}
+
+// steadyDisk returns what to report of a disk. Less free space is reported at once, and more only if it is two steps.
+// Otherwise a disk at the edge of a step would be reported again and again. A low disk keeps the time at which it
+// became low, so that time causes no report of its own.
+func steadyDisk(told, measured *treev1.Disk, now time.Time) *treev1.Disk {
+	if measured == nil {
+		return nil
+	}
+	free, total := measured.GetFree(), measured.GetTotal()
+	gain := free - told.GetFree()
+	smallGain := gain > 0 && gain < 2*notice.DiskStep(told.GetFree(), total)
+	if smallGain && total == told.GetTotal() && told.GetFree() > 0 {
 		return told
 	}
-	return now
+	if notice.ReportedDisk(free, total) != notice.None {
+		measured.LowSince = cmp.Or(told.GetLowSince(), timestamppb.New(now))
+	}
+	return measured
 }
