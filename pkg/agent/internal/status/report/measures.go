@@ -24,6 +24,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/tracing"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // Measures collects the metrics that are computed when they are read.
@@ -145,7 +146,7 @@ func (m *Measures) Collect(ch chan<- prometheus.Metric) {
 	m.own(ch)
 	if m.Node.IsRoot() {
 		m.below(ch)
-		m.problems(ch)
+		sendProblems(ch, m.Overview.Problems())
 	}
 }
 
@@ -245,10 +246,10 @@ func (m *Measures) below(ch chan<- prometheus.Metric) {
 	}
 }
 
-// problems sends the list of problems. Those of refs and rollouts are only counted, since their number has no bound.
-func (m *Measures) problems(ch chan<- prometheus.Metric) {
+// sendProblems sends the list of problems. Those of refs and rollouts are only counted, since their number has no bound.
+func sendProblems(ch chan<- prometheus.Metric, problems []view.Problem) {
 	counts := map[[4]string]int{}
-	for _, p := range m.Overview.Problems() {
+	for _, p := range problems {
 		counts[[4]string{p.Cause, string(p.Severity), p.Subject.Group, p.Subject.Site}]++
 	}
 	for labels, n := range counts {
