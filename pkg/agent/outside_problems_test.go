@@ -9,6 +9,8 @@ import (
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/pkg/identity"
 )
 
 // hasProblems waits until the site's metrics have exactly these problems, given by their labels.
@@ -81,5 +83,55 @@ func TestProblems_WhyNamesTheDisk(t *testing.T) {
 		}
 		d.set(nil)
 		hq.hasProblems()
+	})
+}
+
+// Doctor and the list agree about a disk, and the problem has a start.
+func TestProblems_DiskIsFull(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
+		hq, gd := sites["hq"], sites["gd"]
+		hq.treeSays("gd", "synced")
+		time.Sleep(10 * time.Minute) // the link comes to rest
+		filled, free := time.Now(), gd.host.FillDisk(func(string) bool { return false })
+		gd.doctorSays("disk", "fail", "0 B left", "causes.md#disk-low")
+		hq.hasProblems(`cause="disk-low",group="hq/gd",severity="error",site="gd"`)
+		time.Sleep(time.Hour)
+		hq.doctorSays("below: disk-low", "warn", "gd: its disk has only 0 B free")
+		if since := hq.agent.overview.Problems()[0].Since; since == nil || since.Sub(filled).Abs() > time.Minute {
+			t.Errorf("the disk was filled at %s, and the problem began at %v", filled, since)
+		}
+		free()
+		gd.doctorSays("disk", "ok")
+		hq.hasProblems()
+	})
+}
+
+// The certificate of headquarters ends, so its province can't connect. Why names that certificate, and not the network.
+func TestProblems_WhyNamesTheCertificate(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		dir := t.TempDir()
+		must(t, identity.InitCA(dir+"/ca", "example.com"))
+		secured := func(name, group string, life time.Duration) spec {
+			out := dir + "/" + name
+			must(t, identity.Issue(dir+"/ca", identity.ID{Group: group, Site: name}, identity.IssueOptions{OutDir: out, TTL: life}))
+			const keys = "tls: {cert: %[1]s/tls.crt, key: %[1]s/tls.key, ca: %[1]s/ca.crt, trustDomain: example.com}\n"
+			return spec{name: name, group: group, supervised: true, extra: fmt.Sprintf(keys, out)}
+		}
+		sites := start(t, secured("hq", "hq", 10*time.Minute), secured("gd", "hq/gd", oneDay))
+		hq := sites["hq"]
+		hq.treeSays("gd", "synced")
+		time.Sleep(20 * time.Minute)
+		sites["gd"].stop()
+		sites["gd"].start()
+		hq.push("app/web:1", image(1<<10, 1))
+		hq.doctorSays("certificate", "fail", "tls.crt expired at", "causes.md#certificate-expires")
+		eventually(t, "why names the certificate", func() error {
+			why, err := hq.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "gd"})
+			if err != nil || why.GetExactCause() != "certificate-expires" {
+				return fmt.Errorf("it says %v, %v", why, err)
+			}
+			return says(why.GetAnswer(), "At hq, its certificate has expired")
+		})
 	})
 }

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/trust"
 )
@@ -59,6 +61,13 @@ func testSignedRecords(t *testing.T) {
 	if d := sz.shown("team/app:1"); d != "" {
 		t.Errorf("the city shows %s", d)
 	}
+	eventually(t, "why and doctor name the key", func() error {
+		why, err := tree["hq"].admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "team/app:1", Site: sz.Config.Site})
+		if err != nil || why.GetCause() != "record-unsigned" || why.GetExactCause() != "signing-key-expires" {
+			return fmt.Errorf("why says %v, %v", why, err)
+		}
+		return says(fmt.Sprint(sz.doctor.Examine(t.Context())), "{signed records fail", "causes.md#signing-key-expires")
+	})
 	sign(2, time.Now().Add(time.Hour))
 	sz.shows("team/app:1", digest)
 	eventually(t, "the end of the key is one problem", func() error {

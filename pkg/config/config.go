@@ -322,7 +322,11 @@ func defaults() Config {
 }
 
 // Warning is about a setting that is valid but probably wrong.
-type Warning struct{ Problem, Fix string }
+type Warning struct {
+	Problem, Fix string
+	// Cause is set if fanoutctl status lists the same as a problem.
+	Cause string
+}
 
 func (w Warning) String() string { return w.Problem + "; " + w.Fix }
 
@@ -339,7 +343,7 @@ func (c *Config) Doubts() []string {
 func (c *Config) Warnings() []Warning {
 	var out []Warning
 	warn := func(fix, problem string, args ...any) {
-		out = append(out, Warning{fmt.Sprintf(problem, args...), fix})
+		out = append(out, Warning{Problem: fmt.Sprintf(problem, args...), Fix: fix})
 	}
 	for _, l := range []struct {
 		key   string
@@ -376,6 +380,7 @@ func (c *Config) Warnings() []Warning {
 	if c.OpenRegistry() {
 		warn("set registry.auth.htpasswd to a file of users, or registry.auth.anonymousPull to allow only pulls",
 			"registry.listen is %s, where everybody can push and delete images", c.Registry.Listen)
+		out[len(out)-1].Cause = "registry-open"
 	}
 	for _, s := range c.sent() {
 		if u, err := url.Parse(s.url); err == nil && u.Scheme == "http" && !loopback(net.JoinHostPort(u.Hostname(), "80")) {

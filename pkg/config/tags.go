@@ -119,8 +119,8 @@ func (c *Config) regexpWarnings() (out []Warning) {
 	check := func(key string, patterns []string) {
 		for _, p := range patterns {
 			if !tagfilter.IsRange(p) && pattern.LooksLikeRegexp(p) {
-				out = append(out, Warning{fmt.Sprintf("%s: %q looks like a regular expression, but is read as a pattern, "+
-					"in which dots and numbers stand for themselves", key, p), pattern.NoRegexp})
+				out = append(out, Warning{Problem: fmt.Sprintf("%s: %q looks like a regular expression, but is read as a pattern, "+
+					"in which dots and numbers stand for themselves", key, p), Fix: pattern.NoRegexp})
 			}
 		}
 	}

@@ -2,6 +2,7 @@ package archtest_test
 
 import (
 	"go/ast"
+	"go/token"
 	"go/types"
 	"os"
 	"path"
@@ -11,7 +12,8 @@ import (
 	"testing"
 )
 
-// TestOneListOfProblems: only pkg/view/problems*.go decides what needs attention, and the page reads that from its feed.
+// TestOneListOfProblems: only pkg/view/problems*.go decides what needs attention, the page reads that from its feed,
+// and doctor asks the list about what it measures.
 func TestOneListOfProblems(t *testing.T) {
 	for _, p := range load(t) {
 		rel, _ := p.rel()
@@ -40,6 +42,13 @@ func TestOneListOfProblems_RulesBite(t *testing.T) {
 		`package view; var ok = goesWell(s, 0)`:         1,
 		`package view; var l = notice.Disk(1, 2)`:       1,
 		`package advice; var p = Problem{What: "x"}`:    0,
+
+		`package diagnose; var l = notice.Account.Level(1, 2)`:   1,
+		`package diagnose; var full = left < local.MinFreeSpace`: 1,
+		`package diagnose; var same = c.Fix == p.Fix`:            1,
+		`package diagnose; var same = c.GetMend() != fix`:        1,
+		`package diagnose; var has = c.Fix != ""`:                0,
+		`package diagnose; var d = notice.AccountLifetime(1, 2)`: 0,
 	} {
 		if got := complaints(t, "sample.go", src, checkDeciders); len(got) != want {
 			t.Errorf("%s: %q", src, got)
@@ -48,6 +57,9 @@ func TestOneListOfProblems_RulesBite(t *testing.T) {
 }
 
 func checkDeciders(f *ast.File, complain complain) {
+	if f.Name.Name == "diagnose" {
+		checkDoctor(f, complain)
+	}
 	presents := f.Name.Name == "view" || f.Name.Name == "web"
 	ast.Inspect(f, func(n ast.Node) bool {
 		switch n := n.(type) {
@@ -60,6 +72,28 @@ func checkDeciders(f *ast.File, complain complain) {
 			judges := name == "goesWell" || strings.HasPrefix(name, "notice.") && name != "notice.Kind"
 			if presents && judges {
 				complain(n, "present view.ProblemsOf instead of calling "+name)
+			}
+		}
+		return true
+	})
+}
+
+// checkDoctor keeps the thresholds out of doctor and why, and forbids them to recognize a problem by its fix.
+func checkDoctor(f *ast.File, complain complain) {
+	isFix := regexp.MustCompile(`\.(Fix|Mend|GetMend\(\))$`).MatchString
+	ast.Inspect(f, func(n ast.Node) bool {
+		switch n := n.(type) {
+		case *ast.SelectorExpr:
+			name := types.ExprString(n)
+			isRule := types.ExprString(n.X) == "notice" && name != "notice.AccountLifetime"
+			if isRule || name == "local.MinFreeSpace" {
+				complain(n, "pass the facts to judge instead of using "+name)
+			}
+		case *ast.BinaryExpr:
+			x, y := types.ExprString(n.X), types.ExprString(n.Y)
+			comparesTexts := (n.Op == token.EQL || n.Op == token.NEQ) && y != `""`
+			if comparesTexts && (isFix(x) || isFix(y)) {
+				complain(n, "compare causes instead of the texts of fixes")
 			}
 		}
 		return true

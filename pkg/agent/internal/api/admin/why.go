@@ -140,6 +140,7 @@ func (s *StatusHandlers) why(ctx context.Context, ref catalog.Ref, site, actor s
 	resp.Unpublished = slices.DeleteFunc(s.Overview.UnpublishedPushesOf(view, ref),
 		func(p *treev1.PendingRef) bool { return !tree.Unpublished(p) })
 	s.Diagnosis.Judge(resp, record, catalog.Project(record, sh.GetGroup()))
+	s.Diagnosis.NameProblem(resp)
 	return resp, nil
 }
 

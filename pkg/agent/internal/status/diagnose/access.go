@@ -9,7 +9,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 )
 
-// checkAccess checks whether roles limit what people may do.
+// checkAccess describes the roles. If none apply, the problem access-open replaces the check.
 func (d *Doctor) checkAccess() Check {
 	const name = "access"
 	t := d.Node.Catalog().Access()
@@ -18,11 +18,10 @@ func (d *Doctor) checkAccess() Check {
 		return Unknown(name, "the roles are not known until a root confirms the log; only the socket answers")
 	case !access.Open(t):
 		return ok(name, "roles apply: "+phrase.Count(len(t.GetBindings()), "binding"))
-	case d.Node.AccessOpenSince(d.Identity).IsZero():
+	case d.Identity == nil:
 		return ok(name, "without TLS, only users of this machine can call the agent")
 	}
-	return Warn(name, "everybody with a user certificate may do everything",
-		"give roles to people at headquarters, with fanoutctl access apply (docs/security.md)")
+	return ok(name, "no roles apply")
 }
 
 // checkLogin checks whether the server where people log in answers. There is no check if none is configured.

@@ -1,6 +1,9 @@
 // Package diagnose finds out what is wrong: with this agent and its registry (doctor), with a site that is about to
 // receive content (readiness), and with a ref at a site (why).
 //
+// view.ProblemsOf decides what is a problem, and how severe it is. Doctor and Why present its list: see problems.go.
+// Doctor adds the results of its own probes, and what only this machine knows, such as the names of files.
+//
 // A group must survive the loss of any machine. The agents replicate the catalog and the authority. Everything else on
 // a machine belongs to the people who run it: join copies it once, and no agent overwrites it. So each member tells
 // doctor what it has, and the member that was asked compares the answers: see Compare. Settings must be equal.
@@ -104,6 +107,8 @@ type Check struct {
 	Name, State, Detail string
 	Fix                 string // what a person does; empty if all is well
 	err                 string // the whole error, if Detail is a summary
+	cause               string // of the problem that the check is about, if any
+	manual              string // the link of that problem, while it is listed
 }
 
 func ok(name, detail string) Check { return Check{Name: name, State: CheckOK, Detail: detail} }
@@ -129,8 +134,17 @@ func (c Check) with(err error) Check {
 	return c
 }
 
+// about sets the cause of the problem that the check is about, so that this problem gets no second check.
+func (c Check) about(cause string) Check {
+	c.cause = cause
+	return c
+}
+
 // Message returns the check as it is sent.
 func (c Check) Message() *adminv1.Check {
+	if c.manual != "" {
+		c.Fix += "; see " + c.manual
+	}
 	return &adminv1.Check{Name: c.Name, State: c.State, Detail: c.Detail, Mend: c.Fix, Error: c.err}
 }
 
@@ -147,7 +161,8 @@ func inParallel(n int, check func(i int) Check) []Check {
 
 // Examine makes all checks of this site, in a fixed order.
 func (d *Doctor) Examine(ctx context.Context) []Check {
-	checks := append(d.checkConfig(), d.checkSettings(), d.checkMembership(), d.checkEpoch(), d.checkQuorum(ctx))
+	checks := append(d.checkConfig(), d.checkSettings(), d.checkMembership(), d.checkEpoch())
+	checks = append(checks, d.checkQuorum(ctx).about(causes.CauseNoRoot))
 	checks = append(checks, d.checkClones()...)
 	checks = append(checks, d.checkPorts(ctx)...)
 	checks = append(checks, d.checkClocks(ctx)...)
@@ -177,8 +192,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	}
 	checks = append(checks, d.checkPullsBelow()...)
 	checks = d.withFaults(append(checks, d.CheckWebhooksBelow()...))
-	checks = withProblems(checks, d.Overview.ProblemsAt(d.Config.Group, d.Config.Site))
-	return append(checks, checksBelow(d.Overview.ProblemsBelow(d.Config.Group, d.Config.Site))...)
+	return withProblems(checks, d.Overview.ProblemsForDoctor(), d.Config.Group)
 }
 
 // inexact lists causes of which a check knows more than the general explanation: what it tried, and the right for it.
@@ -194,5 +208,5 @@ func (d *Doctor) registryFailed(name string, err error, fix string) Check {
 	if !slices.Contains(inexact, causes.Exact(t)) {
 		fix = t.GetMend()
 	}
-	return Fail(name, d.Explainer.Summarize(err), fix).with(err)
+	return Fail(name, d.Explainer.Summarize(err), fix).with(err).about(causes.Exact(t))
 }

@@ -150,14 +150,17 @@ func equivalent(a, b *adminv1.Essential) bool {
 	return a.GetVersion() == b.GetVersion()
 }
 
+// foundAlone are the essentials for which a member has a check of its own, with the same fix.
+var foundAlone = []string{backupCheck, webhooksOfProjects}
+
 // addWarning adds a warning to an answer, in place of the passed check with the same name. It does not repeat a
-// check that already has the same fix.
+// check that has already found what the member lacks.
 func addWarning(r *adminv1.DoctorResponse, warning Check) {
 	i := slices.IndexFunc(r.GetChecks(), func(c *adminv1.Check) bool { return c.GetName() == warning.Name })
 	switch {
 	case i >= 0 && r.Checks[i].GetState() == CheckOK:
 		r.Checks[i] = warning.Message()
-	case i < 0 || r.Checks[i].GetMend() != warning.Fix:
+	case i < 0 || !slices.Contains(foundAlone, warning.Name):
 		r.Checks = append(r.Checks, warning.Message())
 	}
 }

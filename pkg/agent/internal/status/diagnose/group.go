@@ -37,7 +37,7 @@ func (d *Doctor) checkSettings() Check {
 			"upgrade that agent")
 	}
 	if t := causes.SubscriptionWaits(d.Desired.SubscriptionLoss()); t != nil {
-		return Fail(name, t.GetSummary(), t.GetMend())
+		return Fail(name, t.GetSummary(), t.GetMend()).about(causes.Exact(t))
 	}
 	if key := setup.DifferentSetting(d.Config, d.Desired); key != "" {
 		return Fail(name, "this site's configuration differs from the group's settings in "+key,
@@ -96,8 +96,9 @@ func (d *Doctor) checkClones() (checks []Check) {
 	}
 	delete(reasons, "")
 	for _, reason := range slices.Sorted(maps.Keys(reasons)) {
-		checks = append(checks, Fail("cloned machine", reason+"; nothing counts as delivered there",
-			causes.Cloned(reason).GetMend()))
+		t := causes.Cloned(reason)
+		checks = append(checks, Fail("cloned machine", reason+"; nothing counts as delivered there", t.GetMend()).
+			about(causes.Exact(t)))
 	}
 	return checks
 }
@@ -230,7 +231,7 @@ func (d *Doctor) FixUnreachable(site string) string {
 func (d *Doctor) checkClocks(ctx context.Context) []Check {
 	if doubt := d.Env.ClockDoubt(); doubt != nil {
 		t := causes.Clock(d.Config.Site, doubt)
-		return []Check{Fail("clock", t.GetSummary()+"; nothing expires here meanwhile", t.GetMend())}
+		return []Check{Fail("clock", t.GetSummary()+"; nothing expires here meanwhile", t.GetMend()).about(causes.Exact(t))}
 	}
 	var sites []string
 	for _, m := range d.Node.Catalog().Members() {

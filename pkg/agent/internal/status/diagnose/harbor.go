@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 const (
@@ -59,7 +60,7 @@ func (d *Doctor) CheckHarbor(ctx context.Context) []Check {
 	} else if len(projects) > 0 {
 		out = append(out, checkHarborRights(ctx, client, projects[0], rights, command))
 	}
-	out = append(out, checkExpiry(ctx, client, rights, command)...)
+	out = append(out, d.checkAccount(ctx, client, rights, command)...)
 	if d.Config.Headquarters() {
 		out = append(out, d.checkProjects(ctx, client, projects, command))
 		out = append(out, d.checkRemovedMembers(ctx, client, projects)...)
@@ -92,9 +93,9 @@ func checkHarborRights(ctx context.Context, client *harbor.Client, p harbor.Proj
 	return ok(rightsInHarbor, detail)
 }
 
-// checkExpiry warns before the robot account expires. rights are those that it can have in this Harbor.
-func checkExpiry(ctx context.Context, client *harbor.Client, rights []harbor.Right, command string) []Check {
-	const name = "registry: account in Harbor"
+// checkAccount asks when the robot account expires. rights are those that it can have in this Harbor.
+func (d *Doctor) checkAccount(ctx context.Context, client *harbor.Client, rights []harbor.Right, command string) []Check {
+	const name, cause = "registry: account in Harbor", "account-expires"
 	if !slices.ContainsFunc(rights, func(r harbor.Right) bool { return r.Resource == "robot" }) {
 		return []Check{ok(name, "Harbor before 2.12 does not tell an account when it expires; its administrator sees that with: "+
 			command+" --dry-run")}
@@ -109,15 +110,14 @@ func checkExpiry(ctx context.Context, client *harbor.Client, rights []harbor.Rig
 	case robot == nil:
 		return nil
 	case robot.Expiry().IsZero():
-		return []Check{ok(name, robot.Name+" does not expire")}
+		return []Check{ok(name, robot.Name+" does not expire").about(cause)}
 	}
-	detail := robot.Name + " expires on " + robot.Expiry().Format(time.DateOnly)
-	left := time.Until(robot.Expiry())
-	if notice.Account.Level(left, notice.AccountLifetime(robot.Duration, left)) != notice.None {
-		return []Check{Warn(name, detail+"; then this site receives and publishes nothing",
-			"extend it in Harbor, or let it never expire: "+asAdministrator+command)}
-	}
-	return []Check{ok(name, detail)}
+	end := robot.Expiry()
+	c := ok(name, robot.Name+" expires on "+end.Format(time.DateOnly)+"; then this site receives and publishes nothing")
+	c.Fix = "extend it in Harbor, or let it never expire: " + asAdministrator + command
+	lifetime := notice.AccountLifetime(robot.Duration, time.Until(end))
+	facts := view.Member{Expiries: view.Expiries{Account: view.Expiry{NotAfter: end, LifetimeSeconds: int64(lifetime.Seconds())}}}
+	return []Check{judge(c.about(cause), facts, d.Env.Now())}
 }
 
 // checkProjects checks whether each project has a webhook, and whether Harbor reaches this agent.

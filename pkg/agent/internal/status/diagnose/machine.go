@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"crypto/x509"
 	"fmt"
 	"slices"
@@ -9,14 +10,15 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/install/serving"
-	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/faults"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // checkConfig checks the configuration file.
@@ -36,7 +38,9 @@ func (d *Doctor) checkConfig() []Check {
 			"remove these keys from the file"))
 	}
 	for _, w := range setup.Warnings(d.Config) {
-		checks = append(checks, Warn(name, w.Problem, w.Fix))
+		if w.Cause == "" { // the list of problems has the others
+			checks = append(checks, Warn(name, w.Problem, w.Fix))
+		}
 	}
 	if len(checks) == 0 {
 		checks = append(checks, ok(name, "the agent runs with what the file says"))
@@ -44,11 +48,11 @@ func (d *Doctor) checkConfig() []Check {
 	return checks
 }
 
-// withFaults adds a failed check for each fault, and removes the successful checks of the same name.
+// withFaults adds a check for each fault, with the kind of file as its name.
 func (d *Doctor) withFaults(checks []Check) []Check {
 	for _, f := range d.Faults.All() {
-		checks = slices.DeleteFunc(checks, func(c Check) bool { return c.Name == f.Of && c.State == CheckOK })
-		checks = append(checks, Fail(f.Of, f.Text, f.Fix))
+		c := Warn(f.Of, f.Text, f.Fix).about(causeFaults)
+		checks = withFinding(checks, judge(c, view.Member{Faults: f.Text}, d.Env.Now()))
 	}
 	return checks
 }
@@ -82,32 +86,42 @@ func (d *Doctor) checkAllowed() Check {
 		"set rollouts.checks to the addresses that plans need, such as [https://metrics.example.com]; [] allows none")
 }
 
-// checkCertificates checks when the certificates end.
+// checkCertificates reads the files of the certificates.
 func (d *Doctor) checkCertificates(now time.Time) []Check {
-	var out []Check
-	if t := d.Config.TLS; d.Identity == nil {
-		out = append(out, ok("certificate", "no TLS: only loopback addresses are used"))
-	} else {
-		own := checkCertificate(notice.Fabric, "certificate", t.Cert, now)
-		if t.Renew {
-			own = judgeRenewal("certificate", d.Issuer.Problem(), d.Identity.NotAfter(), now)
-		}
-		if why := ClockBehind(d.Env, d.Identity); why != "" {
-			own = Fail("certificate", why, "check the date here, and correct it with NTP; if it is right, the certificate was "+
-				"issued while the clock of headquarters was ahead: correct that one, and wait until the certificate is renewed or begins")
-		}
-		if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
-			own = Fail("certificate", err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site).GetText())
-		}
-		out = append(out, own, checkCertificate(notice.Authority, "certificate authority", t.CA, now))
+	var facts view.Member
+	out, ends := []Check{ok("certificate", "no TLS: only loopback addresses are used")}, &facts.Expiries
+	if d.Identity != nil {
+		authority := readCertificate("certificate authority", d.Config.TLS.CA, &ends.Authority, now)
+		out = []Check{d.checkOwnCertificate(now), judge(authority.about("authority-expires"), facts, now)}
 	}
-	if t := d.Config.HTTP.TLS; t.Cert != "" {
-		out = append(out, checkCertificate(notice.HTTP, "http.tls certificate", t.Cert, now))
+	if file := d.Config.HTTP.TLS.Cert; file != "" {
+		c := readCertificate("http.tls certificate", file, &ends.HTTP, now)
+		out = append(out, judge(c.about("http-certificate-expires"), facts, now))
 	}
-	if t := d.Config.Registry.TLS; t.Cert != "" {
-		out = append(out, checkCertificate(notice.Registry, "registry.tls certificate", t.Cert, now))
+	if file := d.Config.Registry.TLS.Cert; file != "" {
+		c := readCertificate("registry.tls certificate", file, &ends.Registry, now)
+		out = append(out, judge(c.about("registry-certificate-expires"), facts, now))
 	}
 	return out
+}
+
+// checkOwnCertificate checks the certificate of this site.
+func (d *Doctor) checkOwnCertificate(now time.Time) Check {
+	const name = "certificate"
+	if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
+		return Fail(name, err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site).GetText()).about(causes.CauseRevoked)
+	}
+	if why := ClockBehind(d.Env, d.Identity); why != "" {
+		return Fail(name, why, "check the date here, and correct it with NTP; if it is right, the certificate was issued "+
+			"while the clock of headquarters was ahead: correct that one, and wait until the certificate is renewed or begins")
+	}
+	if d.Config.TLS.Renew {
+		return checkRenewal(d.Issuer.Problem(), d.Identity.NotAfter(), now)
+	}
+	var facts view.Member
+	c := readCertificate(name, d.Config.TLS.Cert, &facts.Expiries.Fabric, now)
+	c.Fix = cmp.Or(c.Fix, "renew "+d.Config.TLS.Cert+"; the agent reads it again by itself, or on SIGHUP")
+	return judge(c.about("certificate-expires"), facts, now)
 }
 
 // ClockBehind returns a sentence if the certificate of a site has not begun by a clock that is believed, and otherwise "".
@@ -119,9 +133,9 @@ func ClockBehind(e *env.Env, id *identity.Source) string {
 	return ""
 }
 
-// checkCertificate checks the first certificate in a file. If the file has several authorities, it checks the one that is
-// valid for longest.
-func checkCertificate(kind notice.Kind, name, file string, now time.Time) Check {
+// readCertificate sets end to that of the first certificate in a file. If the file has several authorities, it takes the
+// one that is valid for longest. The check fails only if the file has no certificate.
+func readCertificate(name, file string, end *view.Expiry, now time.Time) Check {
 	certs, err := serving.ReadCertificates(file)
 	if err != nil {
 		return Fail(name, err.Error(), "put a certificate into "+file)
@@ -135,60 +149,44 @@ func checkCertificate(kind notice.Kind, name, file string, now time.Time) Check 
 	if last == nil {
 		return Fail(name, file+" has no certificate", "put a certificate into "+file)
 	}
-	return judgeCertificate(kind, name, file, last.NotBefore, last.NotAfter, now)
+	*end = view.Expiry{NotAfter: last.NotAfter, LifetimeSeconds: int64(last.NotAfter.Sub(last.NotBefore).Seconds())}
+	return ok(name, file+" "+validity(last.NotAfter, now))
 }
 
-// judgeRenewal checks a certificate that renews itself. problem is why that failed last; empty: it did not.
-func judgeRenewal(name, problem string, until, now time.Time) Check {
-	end := until.UTC().Format(time.RFC3339)
-	fix := "make sure that this agent reaches a group above; a site that was revoked or removed joins again with a new token"
-	switch {
-	case problem == "" && now.Before(until):
-		return ok(name, "valid until "+end+"; it renews itself")
-	case now.Before(until):
-		return Warn(name, "it expires at "+end+" and can't be renewed now: "+problem, fix)
-	case problem == "":
-		problem = "the first attempt is not over"
+// validity describes the end of a certificate or a key.
+func validity(end, now time.Time) string {
+	if now.Before(end) {
+		return "is valid until " + end.UTC().Format(time.RFC3339)
 	}
-	return Fail(name, "it expired at "+end+" and can't be renewed now: "+problem, fix)
+	return "expired at " + end.UTC().Format(time.RFC3339)
 }
 
-// judgeCertificate checks a certificate by its validity. One with a short lifetime is renewed late in it.
-func judgeCertificate(kind notice.Kind, name, file string, from, until, now time.Time) Check {
-	left := until.Sub(now)
-	fix := "renew " + file + "; the agent reads it again by itself, or on SIGHUP"
-	switch {
-	case left <= 0:
-		return Fail(name, "it expired at "+until.UTC().Format(time.RFC3339), fix)
-	case kind.Level(left, until.Sub(from)) != notice.None:
-		return Warn(name, "it expires at "+until.UTC().Format(time.RFC3339), fix)
+// checkRenewal checks a certificate that renews itself. failure is why that failed last; empty: it did not.
+func checkRenewal(failure string, end, now time.Time) Check {
+	c := ok("certificate", "it "+validity(end, now)+"; it renews itself")
+	if failure != "" {
+		c.State, c.Detail = CheckWarn, "it "+validity(end, now)+" and can't be renewed now: "+failure
 	}
-	return ok(name, "valid until "+until.UTC().Format(time.RFC3339))
+	c.Fix = "make sure that this agent reaches a group above; a site that was revoked or removed joins again with a new token"
+	return judge(c.about("certificate-expires"), view.Member{CertificateExpires: &end, CertificateRenews: failure == ""}, now)
 }
 
-// checkDisk checks the free space of dataDir, and whether the spool can grow to its limit.
+// checkDisk measures the disk of dataDir, in the steps of the site's reports.
 func (d *Doctor) checkDisk() Check {
 	const name = "disk"
 	dir := d.Config.DataDir
 	if err := d.Node.DiskTrouble(); err != nil {
 		t := d.Explainer.ExplainWithError(err)
-		return Fail(name, "the raft log can't be written: "+t.GetSummary(), t.GetMend()).with(err)
+		return Fail(name, "the raft log can't be written: "+t.GetSummary(), t.GetMend()).with(err).about(causes.Exact(t))
 	}
-	left, total, known := d.Env.DiskSpace(dir)
-	if !known {
+	disk := local.DiskOf(d.Env, dir)
+	if disk == nil {
 		return Warn(name, "the free space of "+dir+" can't be determined", "check it with df")
 	}
 	used, limit := d.Spool.Usage()
-	text := fmt.Sprintf("%s has %s left; the spool uses %s of %s", dir, phrase.Bytes(left), phrase.Bytes(used),
-		phrase.Bytes(limit))
-	switch {
-	case left < local.MinFreeSpace:
-		return Fail(name, text, "free space on the disk of "+dir)
-	case left < limit-used:
-		return Warn(name, text+", and can't grow that far",
-			"free space on the disk of "+dir+", or lower limits.spool")
-	case notice.Disk(left, total) != notice.None:
-		return Warn(name, text, "enlarge the disk of "+dir+", or keep fewer images there")
-	}
-	return ok(name, text)
+	c := ok(name, fmt.Sprintf("%s has %s left; the spool uses %s of %s", dir, phrase.Bytes(disk.GetFree()),
+		phrase.Bytes(used), phrase.Bytes(limit)))
+	c.Fix = "free space on the disk of " + dir + ", enlarge it, or keep fewer images there"
+	facts := view.Member{Disk: &view.Disk{Free: disk.GetFree(), Total: disk.GetTotal()}}
+	return judge(c.about("disk-low"), facts, d.Env.Now())
 }

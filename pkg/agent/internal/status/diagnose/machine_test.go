@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 func TestCheckConfig(t *testing.T) {
@@ -69,7 +69,9 @@ func TestJudgeCertificate(t *testing.T) {
 		{30 * time.Minute, 30 * time.Minute, CheckOK},
 		{50 * time.Minute, 10 * time.Minute, CheckWarn},
 	} {
-		if got := judgeCertificate(notice.Fabric, "c", "/f", now.Add(-c.lived), now.Add(c.left), now); got.State != c.want {
+		end := view.Expiry{NotAfter: now.Add(c.left), LifetimeSeconds: int64((c.lived + c.left).Seconds())}
+		facts := view.Member{Expiries: view.Expiries{Fabric: end}}
+		if got := judge(ok("c", "").about("certificate-expires"), facts, now); got.State != c.want {
 			t.Errorf("lived %s, %s left: %+v, want %s", c.lived, c.left, got, c.want)
 		}
 	}
@@ -78,18 +80,18 @@ func TestJudgeCertificate(t *testing.T) {
 		left    time.Duration
 		want    string
 	}{{"", time.Hour, CheckOK}, {"no agent answers", time.Hour, CheckWarn}, {"", -time.Hour, CheckFail}, {"no agent answers", -time.Hour, CheckFail}} {
-		if got := judgeRenewal("c", c.problem, now.Add(c.left), now); got.State != c.want || !strings.Contains(got.Detail, c.problem) {
+		if got := checkRenewal(c.problem, now.Add(c.left), now); got.State != c.want || !strings.Contains(got.Detail, c.problem) {
 			t.Errorf("it renews itself, %s left, problem %q: %+v, want %s", c.left, c.problem, got, c.want)
 		}
 	}
 	file := filepath.Join(t.TempDir(), "tls.crt")
-	if got := checkCertificate(notice.Fabric, "c", file, now); got.State != CheckFail {
+	if got := readCertificate("c", file, new(view.Expiry), now); got.State != CheckFail {
 		t.Errorf("no file: %+v", got)
 	}
 	if err := os.WriteFile(file, []byte("rubbish"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := checkCertificate(notice.Fabric, "c", file, now); got.State != CheckFail {
+	if got := readCertificate("c", file, new(view.Expiry), now); got.State != CheckFail {
 		t.Errorf("an invalid file: %+v", got)
 	}
 }

@@ -58,7 +58,7 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 			overview.DescribeCutOff(cut)),
 			"run fanoutctl doctor at an agent of "+cut.GetGroup()+"; nothing is wrong here")
 	}
-	return append([]Check{attachment}, checks...)
+	return append([]Check{attachment.about("no-parent")}, checks...)
 }
 
 // judgeAttachment checks to which group this one is attached. parent is empty if there is none, and root if there is no

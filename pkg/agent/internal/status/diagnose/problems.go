@@ -4,70 +4,167 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// probed are the causes for which doctor has a check of its own. That applies the same rule to newer facts, and knows
-// the names of the files.
-var probed = []string{
-	"certificate-expires", "http-certificate-expires", "registry-certificate-expires", "account-expires", "disk-low",
-	"settings-faulty", "registry-open", "existing-images",
-	causes.CauseUnheard, // the agent answers, so it has only just started
+// judge asks the list of problems about facts that a check has just measured, which may be newer than the site's last
+// report. If the list has the check's cause, the check stands for that problem. A fix of the check replaces the
+// problem's, since it can name files.
+func judge(c Check, facts view.Member, now time.Time) Check {
+	facts.State = string(states.Synced)
+	site := view.Tree{AsOf: &now, Groups: []view.Group{{State: facts.State, Members: []view.Member{facts}}}}
+	for _, p := range site.Problems() {
+		if p.Cause != c.cause {
+			continue
+		}
+		c.State, c.Fix, c.manual = CheckWarn, cmp.Or(c.Fix, problemFix(p)), p.Manual
+		if p.Severity == view.SeverityError || p.Cause == causeFaults { // scripts rely on the exit code for faults
+			c.State = CheckFail
+		}
+	}
+	if c.State == CheckOK {
+		c.Fix = ""
+	}
+	return c
 }
 
-// withProblems adds the problems of a site that no check has found. They are warnings, since only a failed check changes
-// the exit code.
-func withProblems(checks []Check, problems []view.Problem) []Check {
-	for _, p := range problems {
-		found := slices.ContainsFunc(checks, func(c Check) bool { return c.State != CheckOK && p.Fix != "" && c.Fix == p.Fix })
-		if !found && !slices.Contains(probed, p.Cause) {
-			checks = append(checks, Warn("problem: "+p.Cause, cmp.Or(p.Summary, p.State), problemFix(p)))
+const causeFaults = "settings-faulty"
+
+// checkNames are the released names of the checks for some problems that need no probe.
+var checkNames = map[string]string{"access-open": "access", "registry-open": "configuration"}
+
+// withProblems adds the listed problems to the checks of a site in a group. A problem that a check is about only adds
+// its link to that check. The others become warnings, since only a failed check changes the exit code.
+func withProblems(checks []Check, problems []view.Problem, group string) []Check {
+	for _, list := range byCause(problems, group) {
+		p := list[0]
+		if isBelow(p, group) {
+			checks = append(checks, problemCheck("below: "+p.Cause, list, group))
+			continue
+		}
+		covered := false
+		for i, c := range checks {
+			covered = covered || c.cause == p.Cause
+			if c.cause == p.Cause && c.Fix != "" {
+				checks[i].manual = p.Manual
+			}
+		}
+		if !covered {
+			checks = withFinding(checks, problemCheck(cmp.Or(checkNames[p.Cause], "problem: "+p.Cause), list, group))
 		}
 	}
 	return checks
 }
 
-// checksBelow returns one warning for each cause among the problems of the groups below. It describes the first of them.
-func checksBelow(problems []view.Problem) (checks []Check) {
-	count := map[string]int{}
-	var firsts []view.Problem
-	for _, p := range problems {
-		if count[p.Cause] == 0 {
-			firsts = append(firsts, p)
-		}
-		count[p.Cause]++
-	}
-	for _, p := range firsts {
-		detail := cmp.Or(p.Subject.Site, p.Subject.Group) + ": " + cmp.Or(p.Summary, p.State)
-		if others := count[p.Cause] - 1; others > 0 {
-			detail += fmt.Sprintf("; fanoutctl status lists %d more", others)
-		}
-		checks = append(checks, Warn("below: "+p.Cause, detail, problemFix(p)))
-	}
-	return checks
+// withFinding adds a check, and removes the passed checks of the same name.
+func withFinding(checks []Check, found Check) []Check {
+	return append(slices.DeleteFunc(checks, func(c Check) bool { return c.Name == found.Name && c.State == CheckOK }), found)
 }
 
-// problemFix returns what to do about a problem of a site or a group, and where to read more.
+func isBelow(p view.Problem, group string) bool {
+	return p.Subject.Group != group && grouppath.Within(p.Subject.Group, group)
+}
+
+// byCause returns one list for each cause, and another one for that cause in the groups below.
+func byCause(problems []view.Problem, group string) (lists [][]view.Problem) {
+	for _, p := range problems {
+		i := slices.IndexFunc(lists, func(list []view.Problem) bool {
+			return list[0].Cause == p.Cause && isBelow(list[0], group) == isBelow(p, group)
+		})
+		if i < 0 {
+			i, lists = len(lists), append(lists, nil)
+		}
+		lists[i] = append(lists[i], p)
+	}
+	return lists
+}
+
+// problemCheck returns one warning for problems with the same cause. It describes the first of them.
+func problemCheck(name string, list []view.Problem, group string) Check {
+	p, subject := list[0], list[0].Subject
+	c := Warn(name, cmp.Or(p.Summary, p.State), problemFix(p))
+	if other := cmp.Or(subject.Ref, subject.Rollout, subject.Site, subject.Group); other != "" && subject.Group != group {
+		c.Detail = other + ": " + c.Detail
+	}
+	if len(list) > 1 {
+		c.Detail += fmt.Sprintf("; fanoutctl status lists %d more", len(list)-1)
+	}
+	c.manual = p.Manual
+	return c
+}
+
+// problemFix returns what to do about a problem.
 func problemFix(p view.Problem) string {
 	command := cmp.Or(p.Command, "fanoutctl describe "+cmp.Or(p.Subject.Site, p.Subject.Group))
-	return cmp.Or(p.Fix, "run "+command) + "; see " + p.Manual
+	return cmp.Or(p.Fix, "run "+command)
 }
 
-// stopsRecords are the causes with which a site can't store new records.
-var stopsRecords = []string{"disk-full", "disk-error", "raft-log"}
+var (
+	noRecord  = []string{causes.CauseRecord}
+	noContact = []string{causes.CauseUnreachable, causes.CauseUnheard, "no-parent"}
+)
 
-// recordProblem returns the problem that keeps records from a hop, or nil if none is known.
-func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
-	for _, p := range w.Overview.ProblemsAt(h.GetGroup(), h.GetSite(), h.GetRoot()) {
-		if slices.Contains(stopsRecords, p.Cause) {
-			return causes.New(p.Cause, sentence.Colon(p.Subject.Site, sentence.Quote(p.Summary)), sentence.Quote(p.Fix))
+// effects has the problems that hold up an image without failing its delivery. For each of them, it lists the causes
+// that the hops show instead.
+var effects = map[string][]string{
+	"disk-full":           noRecord,
+	"disk-error":          noRecord,
+	"raft-log":            noRecord,
+	"signing-key-expires": {"record-unsigned", causes.CauseWithheld},
+	"authority-expires":   noContact,
+	"certificate-expires": noContact,
+}
+
+// blocker returns the problem at some hops that has an effect, or nil. It skips the sites that do not answer, since they
+// may have fixed their problems meanwhile.
+func blocker(problems []view.Problem, hops []*adminv1.WhyHop, effect string) *view.Problem {
+	for _, p := range problems {
+		isAt := func(h *adminv1.WhyHop) bool {
+			if p.Subject.Site != "" {
+				return h.GetAway() == "" && (p.Subject.Site == h.GetSite() || p.Subject.Site == h.GetRoot())
+			}
+			return p.Subject.Group == h.GetGroup() || slices.Contains(p.Affected, h.GetGroup())
+		}
+		if p.Severity == view.SeverityError && slices.Contains(effects[p.Cause], effect) && slices.ContainsFunc(hops, isAt) {
+			return &p
 		}
 	}
 	return nil
+}
+
+// recordProblem returns the problem that keeps records from a hop, or nil if none is known.
+func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
+	p := blocker(w.Overview.Problems(), []*adminv1.WhyHop{h}, causes.CauseRecord)
+	if p == nil {
+		return nil
+	}
+	return causes.New(p.Cause, sentence.Colon(cmp.Or(p.Subject.Site, p.Subject.Group), sentence.Quote(p.Summary)), sentence.Quote(p.Fix))
+}
+
+// NameProblem completes an answer of Judge whose cause is only the effect of a problem on the route.
+func (w *Why) NameProblem(resp *adminv1.WhyResponse) {
+	if resp.GetCause() != "" && states.Of(resp) != states.Delivered {
+		nameProblem(resp, w.Overview.Problems())
+	}
+}
+
+// nameProblem keeps the cause that scripts know, and makes the problem the exact cause.
+func nameProblem(resp *adminv1.WhyResponse, problems []view.Problem) {
+	p := blocker(problems, resp.GetHops(), cmp.Or(resp.GetExactCause(), resp.GetCause()))
+	if p == nil {
+		return
+	}
+	resp.Answer = fmt.Sprintf("%s. At %s, %s.", strings.TrimSuffix(resp.GetAnswer(), "."),
+		cmp.Or(p.Subject.Site, p.Subject.Group), p.Summary)
+	resp.ExactCause, resp.Mend = p.Cause, p.Fix
 }

@@ -1,35 +1,128 @@
 package diagnose
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/testing/problemtest"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-func TestWithProblems(t *testing.T) {
-	failed := Fail("registry", "it does not answer", "start it")
-	got := withProblems([]Check{failed}, []view.Problem{
-		{Cause: "registry-unreachable", Fix: "start it"},
-		{Cause: "certificate-expires"},
-		{Cause: "quota", Summary: "the quota is used up", Fix: "raise it", Manual: "causes.md#quota"},
-	})
-	if want := []Check{failed, Warn("problem: quota", "the quota is used up", "raise it; see causes.md#quota")}; !slices.Equal(got, want) {
-		t.Errorf("got %+v", got)
+const repositoryRoot = "../../../../.."
+
+// TestProblems_EachCauseInDoctor: doctor has one line for the problem with its link, whether or not a probe has found it.
+func TestProblems_EachCauseInDoctor(t *testing.T) {
+	for _, c := range problemtest.Cases(t, repositoryRoot) {
+		problems := c.Status().Problems
+		probe := Fail("probe", c.English, "fix it").about(c.Cause)
+		for state, before := range map[string][]Check{CheckWarn: nil, CheckFail: {probe}} {
+			response := &adminv1.DoctorResponse{Site: "hq-a", Group: "hq"}
+			for _, check := range withProblems(before, problems, "hq") {
+				response.Checks = append(response.Checks, check.Message())
+			}
+			var doctor view.Doctor
+			doctor.Add(response)
+			text := strings.Join(strings.Fields(doctor.Text(view.Style{})), " ")
+			if len(response.GetChecks()) != 1 || doctor.Count(state) != 1 || !strings.Contains(text, c.Link) {
+				t.Errorf("%s: want one check with the state %s and the link: %s", c.Cause, state, text)
+			}
+			if before == nil && !strings.Contains(text, problems[0].Summary) {
+				t.Errorf("%s: doctor lacks %q: %s", c.Cause, problems[0].Summary, text)
+			}
+		}
 	}
 }
 
-func TestChecksBelow(t *testing.T) {
-	got := checksBelow([]view.Problem{
-		{Cause: "quota", Subject: view.Subject{Site: "sz"}, Summary: "it is used up", Fix: "raise it", Manual: "a"},
+// TestProblems_EachCauseInWhy: why blames a problem only for its effects, and only once it has begun to fail.
+func TestProblems_EachCauseInWhy(t *testing.T) {
+	blamedFor := map[string]string{
+		"disk-full": "record-not-received", "disk-error": "record-not-received", "raft-log": "record-not-received",
+		"signing-key-expires": "record-unsigned", "authority-expires": "unreachable", "certificate-expires": "no-parent",
+	}
+	for _, c := range problemtest.Cases(t, repositoryRoot) {
+		ask := func(group, site, effect string) *adminv1.WhyResponse {
+			resp := &adminv1.WhyResponse{Answer: "It waits.", Cause: effect, Hops: []*adminv1.WhyHop{{Group: group, Site: site}}}
+			nameProblem(resp, c.Status().Problems)
+			return resp
+		}
+		effect, holdsUp := blamedFor[c.Cause]
+		if !holdsUp {
+			if got := ask("hq", "hq-a", "record-not-received"); got.GetExactCause() != "" {
+				t.Errorf("%s holds up no record: %v", c.Cause, got)
+			}
+			continue
+		}
+		for _, e := range c.Tree.GetGroups()[0].GetMembers()[0].GetExpiries() {
+			if got := ask("hq", "hq-a", effect); got.GetExactCause() != "" {
+				t.Errorf("%s is blamed before the end: %v", c.Cause, got)
+			}
+			e.NotAfter = c.Tree.GetAsOf()
+		}
+		p, got := c.Status().Problems[0], ask("hq", "hq-a", effect)
+		namesIt := strings.Contains(got.GetAnswer(), p.Summary) && got.GetMend() == p.Fix
+		if !namesIt || got.GetCause() != effect || got.GetExactCause() != c.Cause {
+			t.Errorf("%s: got %v", c.Cause, got)
+		}
+		for _, got := range []*adminv1.WhyResponse{ask("hq/gd", "gd-a", effect), ask("hq", "hq-a", "quota")} {
+			if got.GetExactCause() != "" {
+				t.Errorf("%s is blamed for another route or another effect: %v", c.Cause, got)
+			}
+		}
+	}
+}
+
+func TestWithProblems(t *testing.T) {
+	checks := []Check{ok("access", "no roles apply"), ok("disk", "it has room again").about("disk-low")}
+	var got []string
+	for _, c := range withProblems(checks, []view.Problem{
+		{Cause: "disk-low", Subject: view.Subject{Group: "hq", Site: "hq-a"}, Manual: "a"},
+		{Cause: "disk-low", Subject: view.Subject{Group: "hq/sz", Site: "sz"}, Summary: "it is low", Fix: "free it", Manual: "a"},
 		{Cause: "behind", Subject: view.Subject{Group: "hq/hn"}, State: "behind", Manual: "b"},
-		{Cause: "quota", Subject: view.Subject{Site: "gz"}},
-	})
-	want := []Check{
-		Warn("below: quota", "sz: it is used up; fanoutctl status lists 1 more", "raise it; see a"),
-		Warn("below: behind", "hq/hn: behind", "run fanoutctl describe hq/hn; see b"),
+		{Cause: "disk-low", Subject: view.Subject{Group: "hq/gz", Site: "gz"}},
+		{Cause: "access-open", Summary: "it is open", Command: "it", Manual: "c"},
+	}, "hq") {
+		got = append(got, fmt.Sprintf("%s|%s|%s|%s", c.Name, c.State, c.Detail, c.Message().GetMend()))
+	}
+	want := []string{
+		"disk|ok|it has room again|",
+		"below: disk-low|warn|sz: it is low; fanoutctl status lists 1 more|free it; see a",
+		"below: behind|warn|hq/hn: behind|run fanoutctl describe hq/hn; see b",
+		"access|warn|it is open|run it; see c",
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("got %+v", got)
+		t.Errorf("got %q", got)
+	}
+}
+
+// TestJudge: advice changes no exit code, and what has failed before still fails.
+func TestJudge(t *testing.T) {
+	now := time.Now()
+	free := func(mib int64) view.Member { return view.Member{Disk: &view.Disk{Free: mib << 20, Total: 40 << 30}} }
+	key := func(left time.Duration) view.Member {
+		return view.Member{Expiries: view.Expiries{SigningKey: view.Expiry{NotAfter: now.Add(left)}}}
+	}
+	for _, c := range []struct {
+		cause string
+		facts view.Member
+		want  string
+	}{
+		{"disk-low", free(4000), CheckOK},
+		{"disk-low", free(1500), CheckWarn},
+		{"disk-low", free(256), CheckWarn},
+		{"disk-low", free(255), CheckFail},
+		{"signing-key-expires", key(time.Hour), CheckWarn},
+		{"signing-key-expires", key(-time.Hour), CheckFail},
+		{"settings-faulty", view.Member{Faults: "x"}, CheckFail},
+		{"existing-images", view.Member{ExistingImages: 1}, CheckWarn},
+	} {
+		got := judge(ok("check", "").about(c.cause), c.facts, now).Message()
+		if linked := strings.HasSuffix(got.GetMend(), "#"+c.cause); got.GetState() != c.want || linked == (c.want == CheckOK) {
+			t.Errorf("%s: got %v, want %s", c.cause, got, c.want)
+		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 // checkPulls names the refs that a rule of the registry refuses to serve. It returns nothing if there are none.
 func (d *Doctor) checkPulls() []Check {
 	var texts []string
-	c, n := Warn("pulls", "", ""), 0
+	c, n := Warn("pulls", "", "").about("pull-rule"), 0
 	pending, _ := d.Refs.PendingRefs()
 	for p := range pending {
 		if !causes.IsPullRule(p.GetTrouble()) {

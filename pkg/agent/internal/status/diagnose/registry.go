@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -175,7 +176,8 @@ func (d *Doctor) deleteTag(ctx context.Context, tag, grant string) Check {
 func (d *Doctor) pushMissing(ctx context.Context, name string, err error) Check {
 	d.Explainer.NoteMissing(registry.ScratchRepository, err)
 	d.Missing.Search(ctx)
-	return Fail(name, d.Explainer.Summarize(err), d.fixMissing(registry.ScratchRepository)).with(err)
+	return Fail(name, d.Explainer.Summarize(err), d.fixMissing(registry.ScratchRepository)).with(err).
+		about(d.Explainer.MissingCause())
 }
 
 func (d *Doctor) fixMissing(repo string) string {
@@ -192,7 +194,8 @@ func (d *Doctor) CheckMissing(ctx context.Context) []Check {
 		return nil
 	}
 	return []Check{Fail("registry: repositories",
-		"the registry lacks some that this site needs, and the agent can't create them", d.fixMissing(""))}
+		"the registry lacks some that this site needs, and the agent can't create them", d.fixMissing("")).
+		about(d.Explainer.MissingCause())}
 }
 
 // CheckNotifications makes the checks of Harbor, and that of the notifications of any registry.
@@ -249,17 +252,16 @@ func (d *Doctor) CheckWebhooksBelow() (out []Check) {
 	return out
 }
 
-// CheckExisting reports how many images from before fanout are not published. That is not a problem: publish.existing
-// decides about them.
+// CheckExisting reports how many images from before fanout are not published.
 func (d *Doctor) CheckExisting() Check {
-	const name = "images from before fanout"
-	if n := d.Existing.Images.Load(); n > 0 {
-		return ok(name, view.ExistingText(uint64(n)))
+	const name, cause = "images from before fanout", "existing-images"
+	if n := uint64(d.Existing.Images.Load()); n > 0 {
+		return judge(ok(name, view.ExistingText(n)).about(cause), view.Member{ExistingImages: n}, d.Env.Now())
 	}
 	if !d.listed() {
 		return Unknown(name, "the agent could not list the registry's repositories")
 	}
-	return ok(name, "none is left unpublished")
+	return ok(name, "none is left unpublished").about(cause)
 }
 
 // CheckPushes checks whether this registry of headquarters has pushes that are not published.
@@ -292,9 +294,9 @@ func (d *Doctor) CheckPushes() Check {
 		return Warn(name, strings.Join(texts, "; "), "wait: the agent tries again by itself")
 	}
 	c := Warn(name, strings.Join(texts, "; "), strings.Join(fixes, "; "))
-	for _, p := range pending {
-		if t := p.GetTrouble(); t.GetMend() != "" && !causes.IsPullRule(t) { // else it waits for its scan or signature
-			c.State = CheckFail
+	for _, id := range ids {
+		if t := pending[id].GetTrouble(); t.GetMend() != "" && !causes.IsPullRule(t) { // else it waits for its scan or signature
+			c.State, c.cause = CheckFail, cmp.Or(c.cause, causes.Exact(t))
 		}
 	}
 	return c

@@ -7,6 +7,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -30,7 +31,8 @@ func (d *Doctor) CheckSweep() Check {
 	}
 	if err := state.SweepErr; err != nil {
 		t := d.Explainer.Explain(catalog.Ref{}, err)
-		return Warn(name, "the last sweep could not read everything: "+t.GetSummary()+"; "+text, t.GetMend()).with(err)
+		return Warn(name, "the last sweep could not read everything: "+t.GetSummary()+"; "+text, t.GetMend()).
+			with(err).about(causes.Exact(t))
 	}
 	return ok(name, text)
 }

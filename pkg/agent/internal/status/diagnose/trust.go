@@ -6,10 +6,10 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tree"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // checkTrust checks the keys for signed records, if they are configured.
@@ -25,10 +25,13 @@ func (d *Doctor) checkTrust(now time.Time) []Check {
 
 // judgeTrust checks what this site knows of the signing keys. keyless: it is at headquarters and has none.
 func judgeTrust(st tree.TrustStatus, keyless bool, now time.Time) Check {
-	const name, renew = "signed records", "run fanoutctl trust renew with the root key, and copy the file of trust.key to all agents of headquarters"
-	left := st.Ends.Sub(now)
-	detail := fmt.Sprintf("version %d of the signing keys is valid until %s", st.Version, st.Ends.UTC().Format(time.DateOnly))
+	const name = "signed records"
+	facts := view.Member{Expiries: view.Expiries{SigningKey: view.Expiry{NotAfter: st.Ends}}}
+	detail := fmt.Sprintf("version %d of the signing keys %s", st.Version, validity(st.Ends, now))
+	keys := judge(ok(name, detail).about("signing-key-expires"), facts, now)
 	switch {
+	case keys.State == CheckFail: // nothing is signed any more, which also causes errors
+		return keys
 	case st.Err != nil:
 		return Warn(name, wording.Error(st.Err), "copy the newest file of trust.key to all agents of headquarters; trust.root must be "+
 			"the same file everywhere")
@@ -36,12 +39,8 @@ func judgeTrust(st tree.TrustStatus, keyless bool, now time.Time) Check {
 		return Warn(name, "while this site is the root of headquarters, records are not signed", "set trust.key")
 	case st.Version == 0:
 		return Warn(name, "headquarters does not sign its records", "set trust.key at headquarters")
-	case left <= 0:
-		return Fail(name, "the signing keys ended on "+st.Ends.UTC().Format(time.DateOnly), renew)
-	case notice.SigningKey.Level(left, 0) != notice.None:
-		return Warn(name, detail, renew)
 	}
-	return ok(name, detail)
+	return keys
 }
 
 // checkRootKey warns if the private root key is still where init has written it. A group of one member gets no such

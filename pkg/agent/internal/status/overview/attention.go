@@ -5,6 +5,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -33,21 +34,25 @@ func (o *Overview) ProblemsIn(tree view.Tree) []view.Problem {
 	return view.ProblemsOf(tree, rollouts, conflicts, deletions)
 }
 
-// ProblemsAt returns the problems of some sites of a group.
-func (o *Overview) ProblemsAt(group string, sites ...string) []view.Problem {
-	return slices.DeleteFunc(view.TreeOf(o.Tree(group)).Problems(), func(p view.Problem) bool {
-		return p.Subject.Site == "" || !slices.Contains(sites, p.Subject.Site)
-	})
-}
-
-// ProblemsBelow returns the problems of the groups below a group, if the site leads it. Only the leader gets their reports.
-func (o *Overview) ProblemsBelow(group, site string) []view.Problem {
-	tree := view.TreeOf(o.Tree(group))
-	leads := slices.ContainsFunc(tree.Groups, func(g view.Group) bool { return g.Group == group && g.Root == site })
-	if !leads {
+// ProblemsForDoctor returns the problems that doctor presents for this site. Those of the other members are left out,
+// since doctor asks each of them. Only the leader adds the groups below, the rollouts and the refs.
+func (o *Overview) ProblemsForDoctor() []view.Problem {
+	tree := view.TreeOf(o.Tree(o.Config.Group))
+	i := slices.IndexFunc(tree.Groups, func(g view.Group) bool { return g.Group == o.Config.Group })
+	if i < 0 {
 		return nil
 	}
-	return slices.DeleteFunc(tree.Problems(), func(p view.Problem) bool {
-		return p.Subject.Group == "" || p.Subject.Group == group
-	})
+	own := &tree.Groups[i]
+	own.Members = slices.DeleteFunc(own.Members, func(m view.Member) bool { return m.Site != o.Config.Site })
+	own.State = string(states.Synced) // the state of the group is that of its worst member
+	for j, m := range own.Members {
+		if states.Site(m.State).Silent() { // the agent answers, so it has only just started
+			own.Members[j].State = string(states.Synced)
+		}
+	}
+	if own.Root == o.Config.Site {
+		return o.ProblemsIn(tree)
+	}
+	tree.Groups = []view.Group{*own}
+	return tree.Problems()
 }
