@@ -140,6 +140,10 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 		h.prints("cat /etc/fanout/fanoutd.yaml", `(?s)cert: .*records: signed`)
 	}
 	hq.prints("fanoutctl access list", "admin  root")
+	for _, h := range sites {
+		h.hasProblems()
+		h.hasNoWarnings()
+	}
 	for _, program := range []string{"containerd", "ctr", "podman"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("the pushes and pulls need containerd and Podman: %v", err)

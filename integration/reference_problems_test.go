@@ -37,13 +37,11 @@ func TestReferenceProblems_Long(t *testing.T) {
 	}
 }
 
-// finishManual does what docs/install.md leaves to the end, and adapts the example's budget to this tree.
+// finishManual follows "Check the members" of docs/install.md.
 func (r *referenceTree) finishManual() {
 	first := r.machines["hq-a"]
 	r.carol.add("root/root.key", first.run("cat /etc/fanout/trust/root.key"))
 	first.run("rm /etc/fanout/trust/root.key")
-	first.run("sed -i s,hq/hainan/sansha,hq/guangdong/zhuhai, fabric/budgets.yaml")
-	first.run("fanoutctl apply -f fabric --yes")
 	first.listMembers()
 	r.machines["gd-a"].listMembers()
 }

@@ -72,7 +72,7 @@ func TestSettingsAndStatus(t *testing.T) {
 	only := write("apiVersion: fanout/v1\nkind: Budget\nmetadata: {name: all}\nspec: {groups: ['hq/**'], link: [{rate: 20Mbit/s}]}")
 	soon("admin", "apply -f "+only, 1, "never apply")
 	soon("admin", "apply --prune -f "+only, 2, "Budget offices would be deleted", "--yes")
-	soon("admin", "apply --prune --yes -f "+only, 0, "Budget satellite deleted")
+	soon("admin", "apply --prune --yes -f "+only, 0, "Budget offices deleted")
 	soon("admin", "get", 0, "Budget  all", "Policy  shop", "Plan    south-first", "Group   cities", "Access  access")
 
 	soon("admin", "apply -f "+write("apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: asks}\n"+

@@ -1,15 +1,16 @@
-# The first budget that selects a group applies, so the specific one comes first: docs/links.md.
-apiVersion: fanout/v1
-kind: Budget
-metadata: {name: satellite}
-spec:
-  groups: [hq/hainan/sansha]
-  timezone: Asia/Shanghai
-  urgentExceeds: true
-  link:
-    - {from: "01:00", to: "06:00", rate: 1Mbps}
-    - {rate: 0}
----
+# The first budget that selects a group applies, so a specific one comes first: docs/links.md.
+# If a city has a satellite link, remove the comment signs, and name its group.
+# apiVersion: fanout/v1
+# kind: Budget
+# metadata: {name: satellite}
+# spec:
+#   groups: [hq/hainan/sansha]
+#   timezone: Asia/Shanghai
+#   urgentExceeds: true
+#   link:
+#     - {from: "01:00", to: "06:00", rate: 1Mbps}
+#     - {rate: 0}
+# ---
 apiVersion: fanout/v1
 kind: Budget
 metadata: {name: offices}

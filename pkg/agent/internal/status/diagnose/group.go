@@ -151,8 +151,8 @@ func (d *Doctor) checkQuorum(ctx context.Context) Check {
 		if !d.Config.Headquarters() {
 			return ok(name, "one member: while it is down, "+consequence+"; it catches up afterwards")
 		}
-		return Warn(name, "one member: while it is down, "+consequence+"; if its disk is lost, so is the group's catalog",
-			"let two more sites join this group, of which one may be a witness (docs/install.md)")
+		return ok(name, "one member: while it is down, "+consequence+", and only a backup replaces its disk; "+
+			"docs/install.md shows how to add two members") // checkBackup warns if there is none
 	case 2:
 		return Warn(name, "two members with a vote: while either is down, "+consequence,
 			"let a third site join this group, such as a witness (docs/install.md)")
