@@ -186,7 +186,7 @@ func TestDocs_Causes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, m := range regexp.MustCompile(`(?m)^  "([a-z-]+)": \[`).FindAllStringSubmatch(string(page), -1) {
+		for _, m := range regexp.MustCompile(`(?m)^  "([a-z-]+)": `).FindAllStringSubmatch(string(page), -1) {
 			if !slices.Contains(known, m[1]) {
 				known = append(known, m[1])
 			}

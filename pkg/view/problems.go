@@ -38,8 +38,12 @@ type Problem struct {
 	Manual string `json:"manual"`
 	// Affected are the other groups that suffer from the problem. They get no problem of their own for it.
 	Affected []string `json:"affected,omitempty"`
-	// Sentences are Summary and Fix for translations, if a site has reported them. Otherwise Cause and Args are enough.
+	// Sentences are Summary and Fix for translations. A summary without one is translated by Cause and Args.
 	Sentences Sentences `json:"sentences,omitzero"`
+}
+
+func (p *Problem) setFix(fix *sentence.Sentence) {
+	p.Fix, p.Sentences.Fix = fix.GetText(), convertSentence(fix)
 }
 
 // Subject is what has a problem: a group, a site of a group, a ref or a rollout. If it is empty, it is the whole fabric.
@@ -282,12 +286,19 @@ func OutagesOf(problems []Problem) map[string]Problem {
 	return outages
 }
 
-// redirectFixes gives the sites behind a group that is down the fix of that group, since their own agents may well run.
+// redirectFixes gives the sites in and behind a group that is down the fix of that group, since their own agents may well
+// run.
 func (t *Tree) redirectFixes() {
 	if !slices.ContainsFunc(t.Groups, Group.isDown) {
 		return
 	}
-	outages := OutagesOf(t.Problems())
+	problems := t.Problems()
+	outages := OutagesOf(problems)
+	for _, p := range problems {
+		if p.Cause == causeUnreachable && p.Subject.Site == "" {
+			outages[p.Subject.Group] = p
+		}
+	}
 	for _, g := range t.Groups {
 		for i, m := range g.Members {
 			if p := outages[g.Group]; p.Fix != "" && m.stateProblem(g.Group).isSilence() {
@@ -312,8 +323,8 @@ func (g Group) stateProblem() Problem {
 	switch {
 	case p.Cause == causeUnreachable:
 		p.Since = g.LastContact
-		fix := sentence.New("fix-group-unreachable", "start the agents of %s, or fix the network from them to the group above", g.Group)
-		p.Fix, p.Sentences.Fix = fix.GetText(), sentenceOf(fix.GetText(), fix)
+		p.setFix(sentence.New("fix-group-unreachable",
+			"start the agents of %s, or fix the network from them to the group above", g.Group))
 	case g.DetachedSince != nil:
 		p.Cause, p.Since = causeNoParent, g.DetachedSince
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
 // calm is how long a site can be behind and still count as healthy: each push makes all sites late for a
@@ -65,9 +66,11 @@ func (m Member) settingProblems(group string) (out []Problem) {
 			Summary: "the settings have faults", Command: "fanoutctl tree " + group})
 	}
 	if m.RegistryOpen {
-		out = append(out, Problem{Cause: "registry-open", Severity: SeverityDecision, Since: m.RegistryOpenSince,
-			Summary: "everybody can push to the registry", Command: "fanoutctl tree " + group,
-			Fix: "set registry: {auth: {htpasswd: FILE}} in its configuration, and check it with fanoutctl doctor"})
+		p := Problem{Cause: "registry-open", Severity: SeverityDecision, Since: m.RegistryOpenSince,
+			Summary: "everybody can push to the registry", Command: "fanoutctl tree " + group}
+		p.setFix(sentence.New("fix-registry-open",
+			"set registry: {auth: {htpasswd: FILE}} in its configuration, and check it with fanoutctl doctor"))
+		out = append(out, p)
 	}
 	if m.ExistingImages > 0 {
 		out = append(out, Problem{Cause: "existing-images", Severity: SeverityDecision, Since: m.ExistingSince,
@@ -89,7 +92,8 @@ func (m Member) diskProblems() (out []Problem) {
 			return
 		}
 		p := Problem{Cause: cause, Severity: severities[level], Args: map[string]string{"free": Bytes(d.Free)},
-			Summary: what + " has only " + Bytes(d.Free) + " free", Fix: "enlarge the disk, or keep fewer images there"}
+			Summary: what + " has only " + Bytes(d.Free) + " free"}
+		p.setFix(sentence.New("fix-disk-low", "enlarge the disk, or keep fewer images there"))
 		if !d.LowSince.IsZero() {
 			p.Since = new(d.LowSince)
 		}
@@ -110,19 +114,25 @@ func (m Member) diskProblems() (out []Problem) {
 }
 
 // expiring has the texts for each thing that ends.
-var expiring = map[notice.Kind]struct{ cause, what, fix string }{
-	notice.Fabric: {"certificate-expires", "its certificate",
-		"run fanoutctl doctor there if it should renew itself; otherwise put a new one into the file of tls.cert"},
-	notice.HTTP: {"http-certificate-expires", "the certificate of its web page",
-		"put a new certificate into the file of http.tls.cert"},
-	notice.Registry: {"registry-certificate-expires", "the certificate of its registry",
-		"put a new certificate into the file of registry.tls.cert"},
-	notice.Account: {"account-expires", "its robot account in Harbor",
-		"extend the account in Harbor, or run fanoutctl harbor setup there"},
-	notice.Authority: {"authority-expires", "the certificate authority",
-		"run fanoutctl ca rotate at headquarters; with your own authority, add the next one to tls.ca of all agents"},
-	notice.SigningKey: {"signing-key-expires", "the signing key",
-		"run fanoutctl trust renew with the root key, and copy the file of trust.key to all agents of headquarters"},
+var expiring = map[notice.Kind]struct {
+	cause     string
+	what, fix *sentence.Sentence
+}{
+	notice.Fabric: {"certificate-expires", sentence.New("the-certificate", "its certificate"),
+		sentence.New("fix-certificate-expires",
+			"run fanoutctl doctor there if it should renew itself; otherwise put a new one into the file of tls.cert")},
+	notice.HTTP: {"http-certificate-expires", sentence.New("the-http-certificate", "the certificate of its web page"),
+		sentence.New("fix-http-certificate-expires", "put a new certificate into the file of http.tls.cert")},
+	notice.Registry: {"registry-certificate-expires", sentence.New("the-registry-certificate", "the certificate of its registry"),
+		sentence.New("fix-registry-certificate-expires", "put a new certificate into the file of registry.tls.cert")},
+	notice.Account: {"account-expires", sentence.New("the-account", "its robot account in Harbor"),
+		sentence.New("fix-account-expires", "extend the account in Harbor, or run fanoutctl harbor setup there")},
+	notice.Authority: {"authority-expires", sentence.New("the-authority", "the certificate authority"),
+		sentence.New("fix-authority-expires",
+			"run fanoutctl ca rotate at headquarters; with your own authority, add the next one to tls.ca of all agents")},
+	notice.SigningKey: {"signing-key-expires", sentence.New("the-signing-key", "the signing key"),
+		sentence.New("fix-signing-key-expires",
+			"run fanoutctl trust renew with the root key, and copy the file of trust.key to all agents of headquarters")},
 }
 
 // problems returns one problem if the end is near or over, and otherwise none.
@@ -136,10 +146,13 @@ func (e Expiry) problems(kind notice.Kind, now *time.Time) []Problem {
 		return nil
 	}
 	p := Problem{Cause: texts.cause, Severity: severities[level], Since: new(e.NotAfter.Add(-kind.Period(lifetime))),
-		Args: map[string]string{"end": e.NotAfter.Format(time.RFC3339)}, Summary: texts.what + " has expired", Fix: texts.fix}
+		Args: map[string]string{"end": e.NotAfter.Format(time.RFC3339)}}
+	summary := sentence.New("has-expired", "%s has expired", texts.what)
 	if level != notice.Over {
-		p.Summary, p.Command = texts.what+" expires in "+span(left), "fanoutctl doctor"
+		summary, p.Command = sentence.New("expires-in", "%s expires in %s", texts.what, span(left)), "fanoutctl doctor"
 	}
+	p.Summary, p.Sentences.Summary = summary.GetText(), convertSentence(summary)
+	p.setFix(texts.fix)
 	return []Problem{p}
 }
 

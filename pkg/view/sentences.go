@@ -23,6 +23,23 @@ type Sentence struct {
 	Args []any `json:"args,omitempty"`
 }
 
+// Message returns the sentence of a text as agents send it. If s is nil, it quotes the text.
+func (s *Sentence) Message(text string) *treev1.Sentence {
+	if s == nil {
+		return sentence.Quote(text)
+	}
+	m := &treev1.Sentence{Id: s.ID, Text: text}
+	for _, arg := range s.Args {
+		switch arg := arg.(type) {
+		case *Sentence:
+			m.Args = append(m.Args, arg.Message(""))
+		case string:
+			m.Args = append(m.Args, &treev1.Sentence{Text: arg})
+		}
+	}
+	return m
+}
+
 // sentenceOf converts the candidate that has the text. It returns nil if there is none with an ID.
 func sentenceOf(text string, candidates ...*treev1.Sentence) *Sentence {
 	if s := sentence.Of(text, candidates...); sentence.Translatable(s) {

@@ -19,7 +19,7 @@ const mostListed = 50; // for one group
 /** @param {Episode} e */
 function what(e) {
   if (e.cause === "not-recorded") return t("history.gap");
-  return [e.state && stateName(e.state), problemWords(e, false)[0]].filter(Boolean).join(" · ");
+  return [e.state && stateName(e.state), problemWords(e, true)[0]].filter(Boolean).join(" · ");
 }
 
 /** @param {Episode} e */

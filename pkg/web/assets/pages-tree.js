@@ -99,13 +99,9 @@ const contact = (x, answers, live) => (answers && x.lastContact && live.connecte
 
 // groupFix returns what to do about a group or members that don't respond.
 function groupFix(g) {
-  if (away(g) && !g.members.some((m) => m.site === g.root && stopped(m))) return t(g.parent ? "away.fix.link" : "away.fix", g.root || groupName(g.group), groupName(g.parent));
-  const lost = g.members.filter((m) => m.state === "unreachable" && !stopped(m)).map((m) => m.site);
-  return [lost.length > 0 ? t("away.fix", lost.join(", ")) : "", ...g.members.filter(stopped).map((m) => m.site + ": " + fixOf(m))].filter(Boolean).join("; ");
+  const fixes = g.members.filter((m) => m.state === "unreachable").map(fixOf).filter(Boolean);
+  return [...new Set(fixes)].join("; ");
 }
-
-// stopped reports whether starting an agent is not enough: it stopped by itself, or the others refuse it.
-const stopped = (m) => ["state-differs", "certificate-revoked", "certificate-ended"].includes(m.exactCause || m.cause);
 
 // unheard reports whether a site is not reporting.
 const unheard = (m) => m.state === "unreachable" || m.state === "unknown";
@@ -122,7 +118,7 @@ export function sitePage(live, name) {
       if (!m) return swap(el, h("h1", {}, name), h("p", {}, t("site.none")));
       const roles = [m.root ? t("root") : null, m.carrier ? t("carrier") : null, m.state === "witness" ? stateName("witness") : null].filter(Boolean);
       swap(el, h("div", { class: "headline" }, h("h1", {}, name), stateWord(m.state, stateName(m.state)), accepted([m])),
-        m.reason ? h("p", { class: "reason" }, because(m)) : null, doing(m.state === "unreachable" && !stopped(m) ? t("away.fix", name) : fixOf(m)),
+        m.reason ? h("p", { class: "reason" }, because(m)) : null, doing(fixOf(m)),
         m.faults?.split("\n").map((fault) => h("p", { class: "callout" }, said(fault))),
         facts([
           [t("group"), groupLink(m.group)], [t("site.roles"), roles.join(", ") || t("site.member")],

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -148,7 +147,8 @@ func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
 	if p == nil {
 		return nil
 	}
-	return causes.New(p.Cause, sentence.Colon(cmp.Or(p.Subject.Site, p.Subject.Group), sentence.Quote(p.Summary)), sentence.Quote(p.Fix))
+	summary := sentence.Colon(cmp.Or(p.Subject.Site, p.Subject.Group), p.Sentences.Summary.Message(p.Summary))
+	return causes.New(p.Cause, summary, p.Sentences.Fix.Message(p.Fix))
 }
 
 // NameProblem completes an answer of Judge whose cause is only the effect of a problem on the route.
@@ -164,7 +164,9 @@ func nameProblem(resp *adminv1.WhyResponse, problems []view.Problem) {
 	if p == nil {
 		return
 	}
-	resp.Answer = fmt.Sprintf("%s. At %s, %s.", strings.TrimSuffix(resp.GetAnswer(), "."),
-		cmp.Or(p.Subject.Site, p.Subject.Group), p.Summary)
-	resp.ExactCause, resp.Mend = p.Cause, p.Fix
+	resp.Answer, resp.AnswerSentence = sentence.Fields(sentence.New("answer-and-problem", "%s At %s, %s.",
+		sentence.Of(resp.GetAnswer(), resp.GetAnswerSentence()), cmp.Or(p.Subject.Site, p.Subject.Group),
+		p.Sentences.Summary.Message(p.Summary)))
+	resp.ExactCause = p.Cause
+	setFix(resp, p.Sentences.Fix.Message(p.Fix))
 }
