@@ -88,9 +88,28 @@ func TestOutage_CityHasTheFixOfItsProvince(t *testing.T) {
 		hq.describes("sz-a", "Fix: "+fix, "because hq/gd is down")
 		hq.describes("hq/gd/sz", fix, "because hq/gd is down")
 		hq.where("app/web:1", "sz-a", func(s view.Site) error { return says(s.Mend, fix) })
+		hq.whySays("app/web:1", "sz-a", "start the agents of hq/gd,")
 		hq.push("app/web:2", image(1<<10, 1))
 		hq.where("app/web:2", "hq-a", inState("delivered"))
 		hq.whySays("app/web:2", "sz-a", "start the agents of hq/gd,")
 		must(t, says(hq.status("hq/gd/sz").Problems[0].Fix, fix))
+	})
+}
+
+// A machine that loses power closes no connection. A member that has just asked it answers after the election all the same.
+func TestOutage_StatusWhileTheLeaderLosesPower(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "hq-b", group: "hq"}, spec{name: "hq-c", group: "hq"})
+		leader, member := sites["hq-a"], sites["hq-b"]
+		leader.lead()
+		for name := range sites {
+			member.treeSays(name, "synced")
+		}
+		leader.host.PowerOff()
+		leader.kill()
+		began := time.Now()
+		if status := member.status(""); status.Well() || time.Since(began) > 10*time.Second {
+			t.Errorf("after %v, the problems are %+v", time.Since(began), status.Problems)
+		}
 	})
 }

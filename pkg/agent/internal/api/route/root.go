@@ -145,7 +145,14 @@ func WatchAtRoot[Req, Res any](
 		})
 	}
 	for {
-		err := StreamAtRoot(r, actor, how, req, stream, call, func() error { return here(false) })
+		root, err := r.Root(stream.Context(), how)
+		switch {
+		case err != nil:
+		case root != nil:
+			err = relayStatus(r, root, actor, req, stream, call)
+		default:
+			err = here(false)
+		}
 		if WithoutRoot(err) && r.WhyNoRoot() != "" {
 			err = here(true)
 		}
@@ -153,6 +160,48 @@ func WatchAtRoot[Req, Res any](
 			return err
 		}
 	}
+}
+
+// relayStatus forwards the root's answers. It returns errRootChanged if the root changes before its first answer: a machine
+// that loses power closes no connection, and the group elects a new root long before that connection times out.
+func relayStatus[Req, Res any](
+	r *Router, root adminv1.AdminServiceClient, actor string, req *Req, stream grpc.ServerStreamingServer[Res],
+	call StreamMethod[Req, Res],
+) error {
+	ctx, cancel := context.WithCancelCause(stream.Context())
+	defer cancel(nil)
+	unanswered, answered := context.WithCancel(ctx)
+	defer answered()
+	go func() {
+		if r.awaitOtherRoot(unanswered) {
+			cancel(errRootChanged)
+		}
+	}()
+	sent := false
+	from, err := call(root, peers.OnBehalf(ctx, actor), req)
+	err = Relay(from, err, func(m *Res) error {
+		answered()
+		sent = true
+		return stream.Send(m)
+	})
+	if err != nil && !sent && errors.Is(context.Cause(ctx), errRootChanged) {
+		return errRootChanged
+	}
+	return err
+}
+
+// awaitOtherRoot waits until the group has another root than now, or none. It reports false if ctx ends first.
+func (r *Router) awaitOtherRoot(ctx context.Context) bool {
+	changed, stop := r.Node.WatchRoster()
+	defer stop()
+	for root := r.Node.Roster().Root; root != "" && r.Node.Roster().Root == root; {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-changed:
+		}
+	}
+	return ctx.Err() == nil
 }
 
 // Relay forwards a stream of answers.

@@ -95,7 +95,7 @@ func (v *verdict) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trou
 	case states.Delivering:
 		return v.delivering(last)
 	}
-	if above := v.silentGroup(); above != nil && t.GetCause() == causes.CauseUnreachable {
+	if above := v.silentGroup(); above != nil && !last.GetLive() { // what the site last reported may be over
 		return because(v.missing(), above)
 	}
 	return because(v.missing(), cmp.Or(t, causes.New("", causes.Queued(), nil)))
