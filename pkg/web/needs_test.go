@@ -60,3 +60,20 @@ func TestProblems_EachView(t *testing.T) {
 		}
 	}
 }
+
+// TestProblems_SeveralSites: a row for several sites says whose figures it shows.
+func TestProblems_SeveralSites(t *testing.T) {
+	t.Parallel()
+	problems := map[string]view.Problem{}
+	for site, free := range map[string]string{"gd-a": "1 MiB", "hn-a": "2 MiB"} {
+		problems[site] = view.Problem{ID: site, Cause: "disk-low", Severity: view.SeverityWarning,
+			Subject: view.Subject{Site: site}, Summary: free, Args: map[string]string{"free": free}}
+	}
+	got := newScript(t).call(`(parts) => {
+		const live = { get: (name) => (name === "problems" ? new Map(Object.entries(parts)) : undefined) };
+		return require("needs.js").needs(live).childNodes[1].childNodes.map((row) => row.textContent);
+	}`, problems)
+	if len(got) != 1 || !strings.Contains(got[0], "例如 gd-a：磁盘仅剩 1 MiB") {
+		t.Errorf("the rows are %q", got)
+	}
+}

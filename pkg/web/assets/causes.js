@@ -1,5 +1,5 @@
-// The Chinese texts for each cause: the cause in one sentence, and the fix. They stand for several sites with the same
-// cause, and for texts of agents that the page can't translate, such as those of a newer version. A test of the agent
+// The Chinese texts for each cause: the cause in one sentence, and the fix. They stand for a problem in the history,
+// and for texts of agents that the page can't translate, such as those of a newer version. A test of the agent
 // checks that every cause is here.
 
 import { language } from "./words.js";

@@ -1,4 +1,4 @@
-// Reads the tree feed: groups and sites in order, counts, and what needs attention.
+// Reads the tree feed: groups and sites in order, and their counts.
 
 import { bytes, count, span } from "./format.js";
 import { severity } from "./states.js";
@@ -27,7 +27,7 @@ export function acceptedAt(members) {
 }
 
 // noteOf summarizes a group in one line.
-export function noteOf(g) {
+function noteOf(g) {
   const left = g.members.reduce((n, m) => n + m.bytesLeft, 0), rate = g.members.reduce((n, m) => n + m.rate, 0);
   const parts = [g.state === "unreachable" && g.answers ? t("group.memberaway") : stateName(g.state)];
   if (acceptedAt(g.members)) parts.push(acceptedAt(g.members));

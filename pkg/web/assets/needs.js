@@ -45,7 +45,10 @@ const names = (list, show) => [list.slice(0, namesShown).map((x) => [h("span", {
   list.length > namesShown ? h("span", { class: "quiet" }, "+ " + count(list.length - namesShown)) : null];
 
 function row(live, alike) {
-  const p = alike[0], [summary, fix] = problemWords(p, alike.length > 1), why = summary || stateName(p.state);
+  const p = alike[0], [summary, fix] = problemWords(p, false);
+  const othersDiffer = alike.some((x) => x.summary !== p.summary || x.fix !== p.fix || x.command !== p.command);
+  const words = summary || stateName(p.state);
+  const why = othersDiffer ? t("needs.example", p.subject.site || p.subject.group || p.subject.ref, words) : words;
   const affected = alike.flatMap((x) => x.affected || []), since = alike.map((x) => x.since).filter(Boolean).sort()[0];
   const rollout = live.get("rollouts")?.get(p.subject.rollout), button = rollout && verbOf[p.state] && steer(verbOf[p.state], rollout);
   return h("li", {}, p.state ? stateWord(p.state, stateName(p.state)) : stateWord(looksLike[p.severity] || p.severity, t(severityWords[p.severity])),
