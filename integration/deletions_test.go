@@ -87,6 +87,9 @@ func TestMassDeletionWaitsForApproval_Long(t *testing.T) {
 		}
 		return nil
 	})
+	if out, _ := sites["hq-b"].ctl("status", "-o", "json"); strings.Contains(string(out), `"degraded"`) {
+		t.Errorf("the deletions are also listed as a failure of their site:\n%s", out)
+	}
 	showsAll(sites["gd-a"], 0)
 	showsAll(sites["hq-b"], 0)
 	for i := range lost {

@@ -127,6 +127,16 @@ func (l *problemList) add(p Problem) int {
 	return l.index[p.ID]
 }
 
+// addEarliest is add for something that ends. If the members of a group have different ends, the earliest counts.
+func (l *problemList) addEarliest(p Problem) int {
+	i := l.add(p)
+	if listed := &l.all[i]; p.Args["end"] < listed.Args["end"] { // both are in UTC
+		p.ID, p.Manual, p.Affected = listed.ID, listed.Manual, listed.Affected
+		*listed = p
+	}
+	return i
+}
+
 // affect notes that a group suffers from the i-th problem.
 func (l *problemList) affect(i int, group string) {
 	if p := &l.all[i]; group != p.Subject.Group && !slices.Contains(p.Affected, group) {
@@ -202,7 +212,7 @@ func (l *problemList) addGroups(t Tree) {
 			for _, p := range m.sharedProblems(g.Group, t.AsOf) {
 				key := p.Cause + p.Args["end"]
 				if _, listed := shared[key]; !listed {
-					shared[key] = l.add(p)
+					shared[key] = l.addEarliest(p)
 				}
 				l.affect(shared[key], g.Group)
 			}

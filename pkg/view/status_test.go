@@ -243,3 +243,16 @@ func TestTree_CityHasTheFixOfItsProvince(t *testing.T) {
 		}
 	}
 }
+
+// One member has missed the renewal of the signing key. The other one's later end must not hide that.
+func TestProblems_EarliestEndInAGroup(t *testing.T) {
+	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	member := func(site string, left time.Duration) Member {
+		return Member{Site: site, State: "synced", Expiries: Expiries{SigningKey: Expiry{NotAfter: now.Add(left)}}}
+	}
+	members := []Member{member("hq-a", 30*24*time.Hour), member("hq-b", -time.Hour)}
+	got := Tree{AsOf: &now, Groups: []Group{{Group: "hq", State: "synced", Members: members}}}.Problems()
+	if len(got) != 1 || got[0].Severity != SeverityError || got[0].ID != "signing-key-expires:hq" {
+		t.Errorf("the problems are %+v", got)
+	}
+}

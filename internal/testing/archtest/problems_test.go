@@ -44,7 +44,6 @@ func TestOneListOfProblems_RulesBite(t *testing.T) {
 		`package advice; var p = Problem{What: "x"}`:    0,
 
 		`package diagnose; var l = notice.Account.Level(1, 2)`:   1,
-		`package diagnose; var full = left < local.MinFreeSpace`: 1,
 		`package diagnose; var same = c.Fix == p.Fix`:            1,
 		`package diagnose; var same = c.GetMend() != fix`:        1,
 		`package diagnose; var has = c.Fix != ""`:                0,
@@ -86,7 +85,7 @@ func checkDoctor(f *ast.File, complain complain) {
 		case *ast.SelectorExpr:
 			name := types.ExprString(n)
 			isRule := types.ExprString(n.X) == "notice" && name != "notice.AccountLifetime"
-			if isRule || name == "local.MinFreeSpace" {
+			if isRule {
 				complain(n, "pass the facts to judge instead of using "+name)
 			}
 		case *ast.BinaryExpr:

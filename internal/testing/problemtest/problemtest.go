@@ -156,7 +156,8 @@ var samples = map[string]sample{
 	"conflict": {"conflict", "冲突", "conflict", func(f *Facts, m *adminv1.TreeMember) {
 		m.State, f.Conflicts = "conflict", []*adminv1.ConflictInfo{{Ref: "app:1"}}
 	}},
-	"deletion-waits": {"deletion waits", "删除", "", func(f *Facts, _ *adminv1.TreeMember) {
+	"deletion-waits": {"deletion waits", "删除", "", func(f *Facts, m *adminv1.TreeMember) {
+		m.State, m.Trouble = "degraded", &treev1.Trouble{Cause: "deletion-waits"}
 		f.Deletions = []*adminv1.DeletionInfo{{Ref: "app:1", State: "held"}}
 	}},
 }

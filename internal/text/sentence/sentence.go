@@ -5,7 +5,7 @@
 // Sentences are not stored, and only translations depend on them, so any agent may drop one.
 //
 // The English of an ID may change. Its meaning and the order of its arguments may not, because a page also shows agents
-// of other versions. Write the ID and the format as literals in the call of New: a test of pkg/web reads them there.
+// of other versions. Write the ID and the format as literals in the call of New: TestTranslations reads them there.
 package sentence
 
 import (

@@ -49,15 +49,7 @@ func (s *CatalogHandlers) deletions(
 		last = ref
 		_, rec := s.Desired.Record(ref)
 		info := &adminv1.DeletionInfo{Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Site: d.GetSite(),
-			NotedAt: d.GetNotedAt(), State: "noted"}
-		switch {
-		case d.GetRestore():
-			info.State = "restoring"
-		case d.GetExpires():
-			info.State = "expiring"
-		case d.GetHeld():
-			info.State = "held"
-		}
+			NotedAt: d.GetNotedAt(), State: overview.DeletionState(d)}
 		resp.Deletions = append(resp.Deletions, info)
 	}
 	return resp, nil

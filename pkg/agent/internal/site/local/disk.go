@@ -14,9 +14,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// MinFreeSpace is the free space in bytes below which an agent does not work for long.
-const MinFreeSpace = notice.MinFree
-
 // FreeSpace returns the free bytes on the disk of a folder; false: they are not known.
 func FreeSpace(e *env.Env, dir string) (int64, bool) {
 	free, _, ok := e.DiskSpace(dir)
@@ -43,7 +40,7 @@ func WithFreeSpace(e *env.Env, cfg config.Registry, err error) error {
 	if !ok {
 		return err
 	}
-	if left >= MinFreeSpace {
+	if left >= notice.MinFree {
 		return fmt.Errorf("%w; the disk of the embedded registry has %s left", err, phrase.Bytes(left))
 	}
 	return &causes.DiskFullError{Err: err, Left: left}

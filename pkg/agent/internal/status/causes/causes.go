@@ -35,7 +35,7 @@ const (
 	causeBack      = "rolled-back"
 	CauseFrozen    = "frozen"
 	causeRollout   = "under-rollout"
-	causeDeletion  = "deletion-waits"
+	CauseDeletion  = "deletion-waits"
 	causeDrift     = "drift"
 	CauseAccepted  = "difference-accepted"
 	causeShadow    = "shadow-mode"

@@ -176,7 +176,7 @@ func Stopped(stop transfer.StoppedError) *treev1.Trouble {
 
 // DeletionWaits explains why a ref that is gone from a registry of headquarters still exists elsewhere.
 func DeletionWaits(ref catalog.Ref) *treev1.Trouble {
-	return New(causeDeletion,
+	return New(CauseDeletion,
 		sentence.New("deletion-waits",
 			"it disappeared from that registry with many others, and the deletion waits for approval"),
 		sentence.New("fix-deletion-waits", "run fanoutctl deletions restore %s to get it back, or fanoutctl deletions "+

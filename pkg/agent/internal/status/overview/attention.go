@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -26,12 +27,23 @@ func (o *Overview) ProblemsIn(tree view.Tree) []view.Problem {
 	}
 	var deletions view.Deletions
 	for d := range snap.AllDeletions() {
-		if d.GetHeld() && !d.GetRestore() && !d.GetExpires() {
-			deletions.Deletions = append(deletions.Deletions,
-				view.Deletion{Ref: d.GetRepository() + ":" + d.GetTag(), NotedAt: new(d.GetNotedAt().AsTime()), State: "held"})
-		}
+		deletions.Deletions = append(deletions.Deletions, view.Deletion{Ref: d.GetRepository() + ":" + d.GetTag(),
+			NotedAt: new(d.GetNotedAt().AsTime()), State: DeletionState(d)})
 	}
 	return view.ProblemsOf(tree, rollouts, conflicts, deletions)
+}
+
+// DeletionState returns the state of a deletion as commands show it.
+func DeletionState(d *catalogv1.Deletion) string {
+	switch {
+	case d.GetRestore():
+		return "restoring"
+	case d.GetExpires():
+		return "expiring"
+	case d.GetHeld():
+		return "held"
+	}
+	return "noted"
 }
 
 // ProblemsForDoctor returns the problems that doctor presents for this site. Those of the other members are left out,

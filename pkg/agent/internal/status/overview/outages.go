@@ -44,7 +44,7 @@ func (x Outages) Redirect(group string, t *treev1.Trouble) *treev1.Trouble {
 		return t
 	}
 	t = proto.CloneOf(t)
-	t.Mend, t.MendSentence = outage.Fix, fixSentence(outage)
+	t.Mend, t.MendSentence = sentence.Fields(outage.Sentences.Fix.Message(outage.Fix))
 	return t
 }
 
@@ -55,21 +55,4 @@ func (x Outages) RedirectMembers(groups ...*adminv1.TreeGroup) {
 			m.Trouble = x.Redirect(g.GetGroup(), m.GetTrouble())
 		}
 	}
-}
-
-// fixSentence returns the fix of a problem for translations. It is nil unless all of its arguments are plain values.
-func fixSentence(p view.Problem) *sentence.Sentence {
-	fix := p.Sentences.Fix
-	if fix == nil {
-		return nil
-	}
-	s := &sentence.Sentence{Id: fix.ID, Text: p.Fix}
-	for _, arg := range fix.Args {
-		text, isPlain := arg.(string)
-		if !isPlain {
-			return nil
-		}
-		s.Args = append(s.Args, &sentence.Sentence{Text: text})
-	}
-	return s
 }

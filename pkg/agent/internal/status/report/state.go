@@ -87,6 +87,7 @@ func (r *Health) setPendingProblem(h *treev1.SiteHealth, pending *Tally, sweepEr
 	case r.Publisher.HeldDeletions() > 0:
 		reason = sentence.New("deletions-wait", "deletions here that wait for approval: %s; see 'fanoutctl deletions list' "+
 			"and publish.deleteLimit", r.Publisher.HeldDeletions())
+		h.Trouble = causes.New(causes.CauseDeletion, reason, nil)
 	case r.lostPushes() > 0:
 		state, reason = states.Conflict, describeLost(r.lostPushes())
 	case doubt != nil:
