@@ -70,8 +70,9 @@ func TestSettingsAndStatus(t *testing.T) {
 	soon("admin", "apply --prune -f "+write(all), 0, nothing)
 	soon("ci", "apply --dry-run -f "+write(strings.Replace(all, "[ci]", "[ci, other]", 1)), 0, "Access access would be changed")
 	const wide = "apiVersion: fanout/v1\nkind: Budget\nmetadata: {name: all}\nspec: {groups: ['hq/**'], link: [{rate: 20Mbit/s}]}"
-	only, hidden := write(wide), strings.Replace(wide, "name: all", "name: hidden", 1)
+	hidden := strings.Replace(wide, "name: all", "name: hidden", 1)
 	soon("admin", "apply -f "+write(wide+"\n---\n"+hidden), 1, "never apply")
+	only := write(wide)
 	soon("admin", "apply --prune -f "+only, 2, "Budget offices would be deleted", "--yes")
 	soon("admin", "apply --prune --yes -f "+only, 0, "Budget offices deleted")
 	soon("admin", "get", 0, "Budget  all", "Policy  shop", "Plan    south-first", "Group   cities", "Access  access")
