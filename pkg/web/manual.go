@@ -35,7 +35,7 @@ func manualPage(frame []byte) []byte {
 	markdown := goldmark.New(goldmark.WithExtensions(extension.Table),
 		goldmark.WithParserOptions(parser.WithAutoHeadingID()), goldmark.WithRendererOptions(html.WithUnsafe()))
 	var body bytes.Buffer
-	_ = markdown.Convert([]byte(source), &body) // writing to memory never fails
+	_ = markdown.Convert([]byte(source), &body)                           // writing to memory never fails
 	text := strings.ReplaceAll(body.String(), "<th>", `<th scope="col">`) // for screen readers
 	return bytes.Replace(frame, []byte("<!-- causes.md -->"), []byte(text), 1)
 }
