@@ -61,6 +61,7 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		}
 	}
 	w.addBudget(resp, raw, view.Groups)
+	w.adviseOnWave(v.last(), raw, w.Overview.Fabric(view))
 	if t := overview.FindSite(view, resp.GetSite()).GetTrouble(); causes.Exact(t) == causes.CauseSubscription {
 		resp.Notes = append(resp.Notes, t.GetSummary()+"; "+t.GetMend())
 	}
@@ -126,6 +127,27 @@ func (w *Why) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
 		}
 		h.Trouble = causes.New(causes.CauseWave, causes.Staged(why), causes.Fix(h.GetTrouble()))
 	}
+}
+
+// adviseOnWave gives a site that waits for its wave the advice that a regional operator can follow. A rollout releases
+// nothing to a frozen group, and only headquarters knows more about a rollout.
+func (w *Why) adviseOnWave(h *adminv1.WhyHop, raw *catalogv1.Record, fabric status.Fabric) {
+	t := h.GetTrouble()
+	if t.GetCause() != causes.CauseWave || len(raw.GetReleases()) == 0 {
+		return
+	}
+	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
+	fix := causes.Fix(t)
+	if !w.Config.Headquarters() {
+		fix = sentence.New("fix-ask-release-manager",
+			"ask a release manager, who sees what the rollout waits for with fanoutctl rollout show %s at headquarters", id)
+	}
+	summary := causes.Summary(t)
+	if freeze, until := catalog.FrozenBy(fabric.Freezes(h.GetGroup()), raw, w.Env.Now()); freeze != nil {
+		frozen := causes.Frozen(freeze, until)
+		summary, fix = sentence.Join(summary, causes.Summary(frozen)), sentence.Join(causes.Fix(frozen), fix)
+	}
+	h.Trouble = causes.New(causes.Exact(t), summary, fix)
 }
 
 // describeWindow describes the window for which a rollout waits.
