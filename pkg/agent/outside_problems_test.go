@@ -2,6 +2,7 @@ package agent
 
 import (
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"syscall"
@@ -11,6 +12,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
 // hasProblems waits until the site's metrics have exactly these problems, given by their labels.
@@ -133,5 +135,49 @@ func TestProblems_WhyNamesTheCertificate(t *testing.T) {
 			}
 			return says(why.GetAnswer(), "At hq, its certificate has expired")
 		})
+	})
+}
+
+// Each cause for which a registry refuses refs is a problem, with a start of its own.
+func TestProblems_SeveralCausesAtASite(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", fake: true})
+		hq, gd := sites["hq"], sites["gd"]
+		refuse := func(repo string, status int, code string) {
+			gd.faulty.AddFault(harbortest.Fault{Match: func(r *http.Request) bool {
+				return r.Method == http.MethodPost && strings.Contains(r.URL.Path, repo)
+			}, Status: status, Code: code})
+			hq.push(repo+":1", image(1<<10, 1))
+			hq.where(repo+":1", "gd", inState("failed"))
+			time.Sleep(10 * time.Minute)
+		}
+		refuse("zzz/app", http.StatusForbidden, "DENIED")
+		refuse("aaa/app", http.StatusNotFound, "NAME_UNKNOWN")
+		got := hq.status("").Problems
+		if len(got) != 2 || got[0].Cause != "repository-missing" || got[1].Cause != "rights" || got[1].Fix == "" {
+			t.Fatalf("the problems are %+v", got)
+		}
+		if apart := got[0].Since.Sub(*got[1].Since); apart.Round(time.Minute) != 10*time.Minute {
+			t.Errorf("their starts are %v apart", apart)
+		}
+		hq.describes("gd", got[0].Fix, got[1].Fix)
+	})
+}
+
+// A rollout releases nothing to a frozen city. Its operator can end the freeze, but can't see the rollout.
+func TestWhy_FrozenBeforeItsWave(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
+		hq, gd := sites["hq"], sites["gd"]
+		hq.stage()
+		hq.treeSays("sz", "synced")
+		gd.freezes("hq/gd/sz", time.Hour)
+		hq.push("prod/web:2", image(1<<10, 1))
+		hq.promote("prod/web:2", "live", "{name: first, groups: [hq, hq/gd], soak: 10m}", "{name: last, groups: ['**']}")
+		hq.where("prod/web:live", "sz", inState("held"))
+		for _, asked := range []*site{hq, gd} {
+			asked.whySays("prod/web:live", "sz", "wave", "frozen in hq/gd/sz", "fanoutctl thaw hq/gd/sz")
+		}
+		gd.whySays("prod/web:live", "sz", "ask a release manager")
 	})
 }

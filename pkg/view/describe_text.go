@@ -257,7 +257,13 @@ func (d Describe) writeSite(b *described) {
 	}
 	b.line("Role", role)
 	b.writeState(m.State, strings.Join(m.remarks(d.AsOf), "; "), m.Revision, m.Lag, m.LagSeconds)
-	b.line("Fix", m.Mend)
+	fixes := nonEmpty(m.Mend)
+	for _, p := range m.problems(g.Group, d.AsOf) {
+		if p.Fix != "" && !slices.Contains(fixes, p.Fix) {
+			fixes = append(fixes, p.Fix)
+		}
+	}
+	b.list("Fix:", fixes)
 	registry := m.Registry
 	if m.RegistryType != "" {
 		registry = strings.TrimSpace(registry + " (" + m.RegistryType + ")")

@@ -95,8 +95,10 @@ func ProblemsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deleti
 	}
 	l.addGroups(t)
 	if c := t.CutOff; c != nil && !l.causes[causeNoParent] {
-		l.add(Problem{Cause: causeNoParent, Severity: SeverityError, Subject: Subject{Group: c.Group}, Since: c.Since,
-			Summary: "not attached to a parent", Command: "fanoutctl doctor"})
+		p := Problem{Cause: causeNoParent, Severity: SeverityError, Subject: Subject{Group: c.Group}, Since: c.Since,
+			Summary: "not attached to a parent", Command: "fanoutctl doctor"}
+		p.setFix(fixDetached(c.Group))
+		l.add(p)
 	}
 	if t.AccessOpenSince != nil {
 		l.add(Problem{Cause: "access-open", Severity: SeverityDecision, Since: t.AccessOpenSince,
@@ -337,8 +339,13 @@ func (g Group) stateProblem() Problem {
 			"start the agents of %s, or fix the network from them to the group above", g.Group))
 	case g.DetachedSince != nil:
 		p.Cause, p.Since = causeNoParent, g.DetachedSince
+		p.setFix(fixDetached(g.Group))
 	}
 	return p
+}
+
+func fixDetached(group string) *sentence.Sentence {
+	return sentence.New("fix-parent-missing", "check the agents of %s, and the network from %s to them", parentPath(group), group)
 }
 
 // asDecision turns the state of a site whose subscription waits into one decision for its whole group. It returns other

@@ -39,6 +39,12 @@ func (m Member) problems(group string, now *time.Time) (out []Problem) {
 	if !goesWell(m.State, m.LagSeconds) {
 		out = append(out, m.stateProblem(group))
 	}
+	if m.OtherCauses != nil {
+		for _, c := range *m.OtherCauses {
+			out = append(out, Problem{Cause: c.Cause, Severity: SeverityError, State: m.State, Since: c.Since,
+				Summary: c.Summary, Fix: c.Fix, Sentences: c.Sentences})
+		}
+	}
 	out = slices.Concat(out, m.expiryProblems(group, now), m.diskProblems(), m.settingProblems(group))
 	for i := range out {
 		out[i].Subject = Subject{Group: group, Site: m.Site}
@@ -48,8 +54,8 @@ func (m Member) problems(group string, now *time.Time) (out []Problem) {
 
 func (m Member) stateProblem(group string) Problem {
 	return Problem{Cause: cmp.Or(m.ExactCause, m.Cause, causeOfState(m.State)), Severity: SeverityError,
-		Subject: Subject{Group: group, Site: m.Site}, State: m.State, Since: m.Since, Summary: m.Reason, Fix: m.Mend,
-		Sentences: Sentences{Summary: m.Sentences.Reason, Fix: m.Sentences.Mend}}
+		Subject: Subject{Group: group, Site: m.Site}, State: m.State, Since: cmp.Or(m.CauseSince, m.Since),
+		Summary: m.Reason, Fix: m.Mend, Sentences: Sentences{Summary: m.Sentences.Reason, Fix: m.Sentences.Mend}}
 }
 
 // causeOfState returns the cause for a state that was reported without one.

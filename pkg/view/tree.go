@@ -41,6 +41,8 @@ func (p Picture) todos() *todos {
 			out.add(x.Subject.name(), x.Fix)
 		case x.Subject.Site == "" && x.Fix != "": // no row shows it
 			out.add(x.Subject.name(), x.Summary+"; "+x.Fix)
+		case x.Severity != SeverityDecision: // decisions have paragraphs of their own
+			out.add(x.Subject.name(), x.Fix)
 		}
 	}
 	for _, g := range p.Groups {
@@ -305,7 +307,13 @@ func (a accepted) text() []string {
 
 // remarks returns what is shown beside the state of a site.
 func (m Member) remarks(now *time.Time) []string {
-	return slices.Concat(m.warnings(now), nonEmpty(m.Reason), accepted{}.with(m).text())
+	reasons := nonEmpty(m.Reason)
+	if m.OtherCauses != nil {
+		for _, c := range *m.OtherCauses {
+			reasons = append(reasons, c.Summary)
+		}
+	}
+	return slices.Concat(m.warnings(now), reasons, accepted{}.with(m).text())
 }
 
 // warnings returns problems that are not part of the site's state.

@@ -1,10 +1,12 @@
 package view
 
 import (
+	"cmp"
 	"strings"
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // Tree is the document of `tree`.
@@ -118,8 +120,38 @@ type Member struct {
 	AcceptedChanged uint64 `json:"acceptedChanged,omitempty"`
 	// Expiries are the ends of its certificates, keys and accounts.
 	Expiries Expiries `json:"expiries,omitzero"`
+	// CauseSince is when Cause began, which may be later than Since; absent if that is not known.
+	CauseSince *time.Time `json:"causeSince,omitempty"`
+	// OtherCauses are further causes for which its registry refuses refs.
+	OtherCauses *[]OtherCause `json:"otherCauses,omitempty"`
 	// Sentences are the texts above, for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
+}
+
+// OtherCause is one of Member.OtherCauses. Cause is the exact one.
+type OtherCause struct {
+	Cause     string     `json:"cause"`
+	Since     *time.Time `json:"since,omitempty"`
+	Summary   string     `json:"summary"`
+	Fix       string     `json:"fix,omitempty"`
+	Sentences Sentences  `json:"sentences,omitzero"`
+}
+
+func otherCausesOf(troubles []*treev1.Trouble) *[]OtherCause {
+	if len(troubles) == 0 {
+		return nil
+	}
+	var all []OtherCause
+	for _, t := range troubles {
+		all = append(all, OtherCause{
+			Cause: cmp.Or(t.GetExactCause(), t.GetCause()), Since: moment(t.GetSince()), Summary: t.GetSummary(), Fix: t.GetMend(),
+			Sentences: Sentences{
+				Summary: sentenceOf(t.GetSummary(), t.GetSummarySentence()),
+				Fix:     sentenceOf(t.GetMend(), t.GetMendSentence()),
+			},
+		})
+	}
+	return &all
 }
 
 // TreeOf converts a response.
@@ -165,6 +197,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 				CertificateRenews:  m.GetCertificateRenews(),
 				AcceptedMissing:    m.GetAcceptedMissing(), AcceptedChanged: m.GetAcceptedChanged(),
 				Mode: modeOf(m), TakenOver: strings.Join(m.GetShadow().GetTakenOver(), ", "),
+				CauseSince: moment(m.GetTrouble().GetSince()), OtherCauses: otherCausesOf(m.GetOtherTroubles()),
 				Sentences: memberSentences(m),
 			})
 		}

@@ -104,7 +104,7 @@ func TestPicture_FourHundredGroups(t *testing.T) {
 		}
 	}
 	p.Fold, p.Unhealthy = false, true
-	if sick := p.Text(view.Style{}); !strings.Contains(sick, "hq/p07/c03-0") || !strings.Contains(sick, "hq/p11/c05-3") || strings.Contains(sick, "hq/p07-0") || strings.Count(sick, "\n") > 35 {
+	if sick := p.Text(view.Style{}); !strings.Contains(sick, "hq/p07/c03-0") || !strings.Contains(sick, "hq/p11/c05-3") || strings.Contains(sick, "hq/p07-0") || strings.Count(sick, "\n") > 38 {
 		t.Errorf("only what is not well:\n%s", sick)
 	}
 	var whole, folded bytes.Buffer

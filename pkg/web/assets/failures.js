@@ -3,6 +3,7 @@
 
 export const failures = [
   // connections
+  ["no message for too long", "长时间未收到消息"],
   ["no answer in time", "响应超时"],
   ["no answer", "无响应"],
   ["the connection was cut", "连接中断"],

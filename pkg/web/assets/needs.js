@@ -15,9 +15,9 @@ const severityWords = { error: "needs.error", warning: "needs.warning", decision
 const order = Object.keys(severityWords);
 const looksLike = { error: "failed", warning: "waiting", decision: "waiting" };
 
-// needs returns the list, or null if there are no problems.
-export function needs(live) {
-  const problems = [...(live.get("problems") || [])].filter(([key]) => key !== "!").map(([, p]) => p);
+// needs returns the list, or null if there are no problems. concerns can select some of them.
+export function needs(live, concerns = () => true) {
+  const problems = [...(live.get("problems") || [])].filter(([key]) => key !== "!").map(([, p]) => p).filter(concerns);
   const error = live.get("problems")?.get("!"), outdated = error && !live.error("tree") ? h("p", { class: "quiet" }, said(error.message)) : null;
   if (problems.length === 0) return outdated;
   problems.sort((a, b) => order.indexOf(a.severity) - order.indexOf(b.severity) || (a.id < b.id ? -1 : 1));

@@ -44,14 +44,15 @@ export function treePage(live, go) {
 export function groupPage(live, path, go) {
   const el = h("div", { class: "page" });
   return {
-    feeds: ["tree"], title: () => t("group.title", groupName(path)), el,
+    feeds: ["tree", "problems"], title: () => t("group.title", groupName(path)), el,
     update() {
       const groups = groupsOf(live.get("tree")), g = groups.find((x) => x.group === path);
       if (!live.get("tree")) return swap(el, loading());
       if (!g) return swap(el, h("h1", {}, path), h("p", {}, t("group.none")));
       const all = groups.filter((x) => x.group.startsWith(path + "/")), below = all.length > few ? problemsAndChildren(all) : all, frozen = frozenAt(groups, path);
       swap(el, h("div", { class: "headline" }, h("h1", {}, crumbs(path)), g.displayName ? h("code", { class: "quiet" }, path) : null, stateWord(g.state, stateName(g.state)), accepted(g.members)),
-        g.state === "unreachable" && g.answers ? h("p", { class: "sum" }, t("group.answers", g.root)) : null, g.reason ? h("p", { class: "reason" }, reasonOf(g)) : null, doing(groupFix(g)),
+        g.state === "unreachable" && g.answers ? h("p", { class: "sum" }, t("group.answers", g.root)) : null, g.reason ? h("p", { class: "reason" }, reasonOf(g)) : null,
+        needs(live, (p) => p.subject.group === path || p.affected?.includes(path)),
         facts([
           [t(away(g) ? "group.parent.was" : "group.parent"), g.parent ? groupLink(g.parent) : t("group.hq")], [t("group.root"), g.root ? [link("/site/" + g.root, g.root), " ", h("span", { class: "quiet" }, t("group.term", count(g.term)))] : t("none")],
           [t("group.carrier"), g.carrier ? link("/site/" + g.carrier, g.carrier) : null], [t("group.revision"), count(g.revision)], [t("lag.label"), lag(g)],
@@ -97,12 +98,6 @@ function lag(x) {
 // that counts as now.
 const contact = (x, answers, live) => (answers && x.lastContact && live.connected() && !live.error("tree") ? t("just-now") : ago(x.lastContact, live.now()));
 
-// groupFix returns what to do about a group or members that don't respond.
-function groupFix(g) {
-  const fixes = g.members.filter((m) => m.state === "unreachable").map(fixOf).filter(Boolean);
-  return [...new Set(fixes)].join("; ");
-}
-
 // unheard reports whether a site is not reporting.
 const unheard = (m) => m.state === "unreachable" || m.state === "unknown";
 
@@ -111,7 +106,7 @@ const crumbs = (path, last = true) => [parentOf(path) ? [crumbs(parentOf(path), 
 export function sitePage(live, name) {
   const el = h("div", { class: "page" }), feed = "pending:" + name;
   return {
-    feeds: ["tree", "rollouts", feed], title: () => t("site.title", name), el,
+    feeds: ["tree", "rollouts", "problems", feed], title: () => t("site.title", name), el,
     update() {
       const sites = sitesOf(groupsOf(live.get("tree"))), m = sites.find((x) => x.site === name);
       if (!live.get("tree")) return swap(el, loading());
@@ -119,6 +114,7 @@ export function sitePage(live, name) {
       const roles = [m.root ? t("root") : null, m.carrier ? t("carrier") : null, m.state === "witness" ? stateName("witness") : null].filter(Boolean);
       swap(el, h("div", { class: "headline" }, h("h1", {}, name), stateWord(m.state, stateName(m.state)), accepted([m])),
         m.reason ? h("p", { class: "reason" }, because(m)) : null, doing(fixOf(m)),
+        needs(live, (p) => p.subject.site === name && p.summary !== m.reason), // its reason is above
         m.faults?.split("\n").map((fault) => h("p", { class: "callout" }, said(fault))),
         facts([
           [t("group"), groupLink(m.group)], [t("site.roles"), roles.join(", ") || t("site.member")],

@@ -44,7 +44,9 @@ const silences = ["unreachable", "not-heard-of"];
  */
 export function problemWords(p, general) {
   const hasOwnWords = p.state && p.summary && !silences.includes(p.cause); // those of a site or a rollout
-  if (language() !== "zh" || hasOwnWords || !zh[p.cause]) return (general && causeWords(p)) || [reasonOf(p), fixOf(p)];
+  if (language() !== "zh" || !zh[p.cause]) return (general && causeWords(p)) || [reasonOf(p), fixOf(p)];
+  // causes.js describes the cause at a ref, which must not stand in for the words about a group.
+  if (hasOwnWords && !general) return [reasonOf({ ...p, cause: "" }), fixOf(p)];
   const summary = zh[p.cause].replace(/\{(\w+)\}/g, (_, name) => (name === "end" ? stamp(p.args.end) : p.args[name]));
   return [summary, fixOf(p)];
 }

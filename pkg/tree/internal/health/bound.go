@@ -253,7 +253,7 @@ func withShortTexts(m proto.Message) proto.Message {
 		m.ReasonSentence = nil
 	case *treev1.SiteHealth:
 		trouble, texts = m.GetTrouble(), append(texts, &m.Reason, &m.WebhookRefusal)
-		m.ReasonSentence = nil
+		m.ReasonSentence, m.OtherTroubles = nil, nil
 		m.RegistryNames, m.Platforms, m.SharesRegistryWith, m.Down = nil, nil, nil, nil // only displayed
 		if len(m.Faults) > 0 {
 			m.Faults = m.Faults[:1]

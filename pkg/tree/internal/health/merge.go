@@ -333,6 +333,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 		dropLong(&h.ReasonSentence)
 		shortenTrouble(h.GetTrouble())
 		shortenTrouble(h.GetDown())
+		shortenOtherTroubles(h)
 		shortenFaults(h)
 	}
 	for _, p := range u.GetPending() {
@@ -371,6 +372,20 @@ func shortenTrouble(t *treev1.Trouble) {
 	}
 	dropLong(&t.SummarySentence)
 	dropLong(&t.MendSentence)
+}
+
+// maxOtherTroubles is the largest number of further problems that are kept of one site.
+const maxOtherTroubles = 8
+
+// shortenOtherTroubles is shortenTrouble for the further problems of a site. It drops a list that is not valid.
+func shortenOtherTroubles(h *treev1.SiteHealth) {
+	invalid := func(t *treev1.Trouble) bool { return !message.ValidText(t.GetCause(), t.GetExactCause()) }
+	if len(h.GetOtherTroubles()) > maxOtherTroubles || slices.ContainsFunc(h.GetOtherTroubles(), invalid) {
+		h.OtherTroubles = nil
+	}
+	for _, t := range h.GetOtherTroubles() {
+		shortenTrouble(t)
+	}
 }
 
 // maxSentence bounds a sentence with its arguments, in bytes.

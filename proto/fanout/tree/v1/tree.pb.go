@@ -2646,8 +2646,10 @@ type SiteHealth struct {
 	Expiries []*Expiry `protobuf:"bytes,160,rep,name=expiries,proto3" json:"expiries,omitempty"`
 	// reason_sentence is reason for translations.
 	ReasonSentence *Sentence `protobuf:"bytes,161,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// other_troubles are further causes for which the registry refuses refs, each with one of these refs.
+	OtherTroubles []*Trouble `protobuf:"bytes,162,rep,name=other_troubles,json=otherTroubles,proto3" json:"other_troubles,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SiteHealth) Reset() {
@@ -3047,6 +3049,13 @@ func (x *SiteHealth) GetExpiries() []*Expiry {
 func (x *SiteHealth) GetReasonSentence() *Sentence {
 	if x != nil {
 		return x.ReasonSentence
+	}
+	return nil
+}
+
+func (x *SiteHealth) GetOtherTroubles() []*Trouble {
+	if x != nil {
+		return x.OtherTroubles
 	}
 	return nil
 }
@@ -3870,7 +3879,9 @@ type Trouble struct {
 	// summary_sentence is summary for translations.
 	SummarySentence *Sentence `protobuf:"bytes,11,opt,name=summary_sentence,json=summarySentence,proto3" json:"summary_sentence,omitempty"`
 	// mend_sentence is mend for translations.
-	MendSentence  *Sentence `protobuf:"bytes,12,opt,name=mend_sentence,json=mendSentence,proto3" json:"mend_sentence,omitempty"`
+	MendSentence *Sentence `protobuf:"bytes,12,opt,name=mend_sentence,json=mendSentence,proto3" json:"mend_sentence,omitempty"`
+	// since is when this cause began at the site. Only the problems in a SiteHealth have it.
+	Since         *timestamppb.Timestamp `protobuf:"bytes,13,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3985,6 +3996,13 @@ func (x *Trouble) GetSummarySentence() *Sentence {
 func (x *Trouble) GetMendSentence() *Sentence {
 	if x != nil {
 		return x.MendSentence
+	}
+	return nil
+}
+
+func (x *Trouble) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
 	}
 	return nil
 }
@@ -5507,7 +5525,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x03own\x182 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x12\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc3\x12\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -5566,7 +5584,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x04down\x18\x8f\x01 \x01(\v2\x17.fanout.tree.v1.TroubleR\x04down\x121\n" +
 	"\x14shares_registry_with\x18\x96\x01 \x03(\tR\x12sharesRegistryWith\x123\n" +
 	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\x12B\n" +
-	"\x0freason_sentence\x18\xa1\x01 \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\"\x80\x01\n" +
+	"\x0freason_sentence\x18\xa1\x01 \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\x12?\n" +
+	"\x0eother_troubles\x18\xa2\x01 \x03(\v2\x17.fanout.tree.v1.TroubleR\rotherTroubles\"\x80\x01\n" +
 	"\x06Expiry\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x127\n" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12)\n" +
@@ -5632,7 +5651,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06unread\x18\a \x01(\bR\x06unread\x12!\n" +
 	"\fshows_wanted\x18\b \x01(\bR\vshowsWanted\x12\x1f\n" +
 	"\vshows_other\x18\t \x01(\bR\n" +
-	"showsOther\"\x88\x03\n" +
+	"showsOther\"\xba\x03\n" +
 	"\aTrouble\x12\x14\n" +
 	"\x05cause\x18\x01 \x01(\tR\x05cause\x12\x18\n" +
 	"\asummary\x18\x02 \x01(\tR\asummary\x12\x12\n" +
@@ -5647,7 +5666,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\tdeliverer\x18\n" +
 	" \x01(\tR\tdeliverer\x12C\n" +
 	"\x10summary_sentence\x18\v \x01(\v2\x18.fanout.tree.v1.SentenceR\x0fsummarySentence\x12=\n" +
-	"\rmend_sentence\x18\f \x01(\v2\x18.fanout.tree.v1.SentenceR\fmendSentence\"\\\n" +
+	"\rmend_sentence\x18\f \x01(\v2\x18.fanout.tree.v1.SentenceR\fmendSentence\x120\n" +
+	"\x05since\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\\\n" +
 	"\bSentence\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12,\n" +
@@ -5948,70 +5968,72 @@ var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	40,  // 76: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
 	31,  // 77: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
 	41,  // 78: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	74,  // 79: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	34,  // 80: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	40,  // 81: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	74,  // 82: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
-	74,  // 83: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	74,  // 84: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	40,  // 85: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	42,  // 86: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	39,  // 87: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	41,  // 88: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	41,  // 89: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
-	41,  // 90: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	41,  // 91: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
-	74,  // 92: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	80,  // 93: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	81,  // 94: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	28,  // 95: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	45,  // 96: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	60,  // 97: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	47,  // 98: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	22,  // 99: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	22,  // 100: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	25,  // 101: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 102: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	45,  // 103: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 104: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	21,  // 105: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 106: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	82,  // 107: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	50,  // 108: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	63,  // 109: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	61,  // 110: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	62,  // 111: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	54,  // 112: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	51,  // 113: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	55,  // 114: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	81,  // 115: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	52,  // 116: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	56,  // 117: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	14,  // 118: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	44,  // 119: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	48,  // 120: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 121: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 122: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 123: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	51,  // 124: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 125: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 126: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 127: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 128: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	46,  // 129: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	49,  // 130: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 131: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 132: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 133: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	52,  // 134: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 135: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 136: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 137: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	128, // [128:138] is the sub-list for method output_type
-	118, // [118:128] is the sub-list for method input_type
-	118, // [118:118] is the sub-list for extension type_name
-	118, // [118:118] is the sub-list for extension extendee
-	0,   // [0:118] is the sub-list for field type_name
+	40,  // 79: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
+	74,  // 80: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	34,  // 81: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	40,  // 82: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	74,  // 83: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	74,  // 84: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	74,  // 85: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	40,  // 86: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	42,  // 87: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	39,  // 88: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	41,  // 89: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	41,  // 90: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	41,  // 91: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	74,  // 92: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
+	41,  // 93: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	74,  // 94: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	80,  // 95: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	81,  // 96: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	28,  // 97: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	45,  // 98: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	60,  // 99: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	47,  // 100: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	22,  // 101: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	22,  // 102: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	25,  // 103: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 104: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	45,  // 105: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 106: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	21,  // 107: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 108: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	82,  // 109: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	50,  // 110: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	63,  // 111: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	61,  // 112: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	62,  // 113: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	54,  // 114: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	51,  // 115: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	55,  // 116: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	81,  // 117: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	52,  // 118: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	56,  // 119: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	14,  // 120: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	44,  // 121: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	48,  // 122: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 123: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 124: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 125: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	51,  // 126: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 127: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 128: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 129: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 130: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	46,  // 131: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	49,  // 132: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 133: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 134: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 135: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	52,  // 136: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 137: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 138: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 139: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	130, // [130:140] is the sub-list for method output_type
+	120, // [120:130] is the sub-list for method input_type
+	120, // [120:120] is the sub-list for extension type_name
+	120, // [120:120] is the sub-list for extension extendee
+	0,   // [0:120] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }

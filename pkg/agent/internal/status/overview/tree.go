@@ -136,6 +136,9 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		Since: h.GetStateSince(), RegistryNames: h.GetRegistryNames(), RegistryOpenSince: h.GetRegistryOpenSince(),
 		Faults: h.GetFaults(), Expiries: h.GetExpiries(), ReasonSentence: h.GetReasonSentence(),
 	}
+	if states.OfSite(h) == states.Degraded { // otherwise they are from before the site fell silent
+		m.OtherTroubles = h.GetOtherTroubles()
+	}
 	if IsSilent(h) {
 		m.Since = h.GetLastContact()
 	}

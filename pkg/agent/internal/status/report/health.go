@@ -76,6 +76,7 @@ type Health struct {
 	// Only Run uses the rest.
 	measured               time.Time
 	dataDisk, registryDisk *treev1.Disk
+	starts                 starts
 	last                   sentReport
 	held                   details
 	ledger                 *tree.Ledger  // the pending refs as they are reported
@@ -126,6 +127,7 @@ func (r *Health) Run(ctx context.Context) {
 			state, since = health.GetState(), timestamppb.New(r.Env.Now())
 		}
 		health.StateSince = since
+		r.starts = r.starts.date(health, r.Env.Now())
 		r.addResources(health)
 		if l := r.last; changed || snap != l.catalog || time.Since(l.at) >= repeatAfter || !proto.Equal(health, l.health) {
 			r.last = sentReport{health, snap, time.Now()}

@@ -1,9 +1,14 @@
 package report
 
 import (
+	"cmp"
 	"errors"
+	"maps"
 	"slices"
 	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -76,6 +81,7 @@ func (r *Health) setPendingProblem(h *treev1.SiteHealth, pending *Tally, sweepEr
 	case pending.failed.Len() > 0:
 		id, p, _ := pending.failed.Min()
 		reason, h.Trouble = describeFailure(id, p, pending.failed.Len()), causes.PendingProblem(p)
+		h.OtherTroubles = otherRefusals(pending, causes.Exact(h.GetTrouble()))
 	case pending.refused.Len() > 0:
 		id, p, _ := pending.refused.Min()
 		reason, h.Trouble = describeUnpublished(id, p, pending.refused.Len()), causes.PendingProblem(p)
@@ -126,6 +132,36 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 	default:
 		setState(h, states.Synced, nil)
 	}
+}
+
+// maxOtherRefusals bounds the causes that a site reports beside that of its state.
+const maxOtherRefusals = 4
+
+// otherRefusals returns a problem for each further cause for which the registry refuses refs. Each needs a fix of its own.
+func otherRefusals(pending *Tally, reported string) (others []*treev1.Trouble) {
+	for _, cause := range slices.Sorted(maps.Keys(pending.byRefusal)) {
+		ref, p, found := pending.byRefusal[cause].Min()
+		if found && cause != reported && len(others) < maxOtherRefusals {
+			others = append(others, causes.New(cause, sentence.Colon(ref, causes.Reason(p)), causes.Fix(p.GetTrouble())))
+		}
+	}
+	return others
+}
+
+// starts has the time at which each cause in the last report began. A site can stay degraded while its causes change.
+type starts map[string]*timestamppb.Timestamp
+
+// date sets the start of each problem of a report, and returns the starts for the next one.
+func (earlier starts) date(h *treev1.SiteHealth, now time.Time) starts {
+	current := starts{}
+	h.Trouble = proto.CloneOf(h.GetTrouble()) // other parts may share it
+	for _, t := range append([]*treev1.Trouble{h.GetTrouble()}, h.GetOtherTroubles()...) {
+		if t != nil {
+			t.Since = cmp.Or(earlier[causes.Exact(t)], timestamppb.New(now))
+			current[causes.Exact(t)] = t.GetSince()
+		}
+	}
+	return current
 }
 
 // describeFailure describes the first of n refs that fail.

@@ -15,6 +15,8 @@ type Tally struct {
 	bytesLeft, unpublished, acceptedMissing, acceptedChanged, todo int64
 
 	failed, refused, publishing, drifted, forbidden selection
+	// byRefusal has the refs that the registry has refused, by their exact cause.
+	byRefusal map[string]*selection
 }
 
 // selection is some refs by name.
@@ -40,6 +42,9 @@ func (t *Tally) add(p *treev1.PendingRef, n int64) {
 	state := p.GetState()
 	// A ref that is tried again counts as failed: an attempt may last half a minute, and the wait for it a part of a second.
 	keep(&t.failed, state == refs.Failed || state == refs.Delivering && p.GetRefused())
+	if cause := causes.Exact(p.GetTrouble()); p.GetRefused() && cause != "" {
+		keep(t.refusedFor(cause), true)
+	}
 	// A push that Harbor blocks until it is scanned or signed only waits.
 	keep(&t.refused, state == refs.Unpublished && p.GetAttempts() > 0 && !causes.IsPullRule(p.GetTrouble()))
 	keep(&t.publishing, state == refs.Unpublished)
@@ -56,4 +61,14 @@ func (t *Tally) add(p *treev1.PendingRef, n int64) {
 	case state != refs.Unpublished && state != refs.Drifted && state != refs.Held:
 		t.todo += n
 	}
+}
+
+func (t *Tally) refusedFor(cause string) *selection {
+	if t.byRefusal == nil {
+		t.byRefusal = map[string]*selection{}
+	}
+	if t.byRefusal[cause] == nil {
+		t.byRefusal[cause] = &selection{}
+	}
+	return t.byRefusal[cause]
 }
