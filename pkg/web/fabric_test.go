@@ -16,6 +16,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // fabric returns the responses that a test sets. A watch gets a new response after each change. It is safe
@@ -227,6 +228,7 @@ func member(site, state string) *adminv1.TreeMember {
 		m.Pending, m.Reason = 1, "shop/web:2.4.1: registry answered 413 Request Entity Too Large: quota of project shop: 3.1 of 3.0 GiB; next attempt at 14:02:11 UTC"
 	case "unreachable":
 		m.Reason = "no contact for 4m12s; last seen synced"
+		m.Trouble = &treev1.Trouble{Cause: "unreachable", Mend: "start the agent of " + site + ", or fix the network to it"}
 	case "behind":
 		m.Reason, m.Revision = "2 revisions behind", 810
 	}

@@ -168,7 +168,7 @@ func asItIs(t *testing.T, b *browser.Browser) {
 	p.Wait(t, waitTimeout, "one link of two is cut, and the other's group says why it is not well", `document.querySelectorAll('.link').length === 2 && document.querySelectorAll('.link.cut').length === 1 && document.querySelector('[data-path="hq/gd"]').getAttribute('aria-label').includes('a member is unreachable')`)
 	for _, at := range []struct{ hash, shown string }{
 		{"/group/hq/gd", says(true, "The root gd-b responds", "Attached to", "What to do: start the agent of gd-a, or fix the network to it", "just now", "0 revisions, 1 min 17 s") + " && " + says(false, "s ago")},
-		{"/group/hq/hn", says(true, "s ago", "none", "Last attached to", "What to do: start the agent of hn-a, or fix the network from hn-a to hq") + " && " + says(false, "just now", "responds")},
+		{"/group/hq/hn", says(true, "s ago", "none", "Last attached to", "What to do: start the agent of hn-a, or fix the network to it") + " && " + says(false, "just now", "responds")},
 		{"/site/gd-b", says(true, "just now", "0 revisions, 1 min 17 s")},
 		{"/site/hn-a", says(true, "s ago", "What to do: start the agent of hn-a, or fix the network to it") + " && " + says(false, "just now")},
 		{"/why/gd-a/shop/web:1", says(true, "just requested")},
@@ -180,7 +180,7 @@ func asItIs(t *testing.T, b *browser.Browser) {
 	}
 	p.Close()
 	p = b.Open(t, srv.URL+"/", browser.View{Width: 1280, Height: 900, Language: "zh-CN"})
-	for hash, shown := range map[string]string{"/group/hq/hn": "处理建议：启动 hn-a 的 Agent，或排查 hn-a 到 hq 的网络", "/site/hn-a": "处理建议：启动 hn-a 的 Agent，或排查网络连接",
+	for hash, shown := range map[string]string{"/group/hq/hn": "处理建议：启动 hn-a 的 Agent，或排查网络连接", "/site/hn-a": "处理建议：启动 hn-a 的 Agent，或排查网络连接",
 		"/rollouts": "批次 canary：已有 1 个分组失败，最多允许 0 个：hq/gd", "/": "批次 canary：已有 1 个分组失败，最多允许 0 个：hq/gd"} {
 		p.Go(t, hash)
 		p.Wait(t, waitTimeout, hash+" in Chinese", says(true, shown))
