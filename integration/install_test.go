@@ -160,8 +160,15 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 	node.add("etc/containerd/config.toml", "version = 2\ndisabled_plugins = ['io.containerd.grpc.v1.cri', 'io.containerd.internal.v1.opt']\n")
 	node.leave("containerd")
 	node.prints("ctr version", "Server")
-	hq.run("fanoutctl mirror gd-a --runtime podman --dir nodes")
-	hq.run("cp -r nodes/etc " + node.dir)
+	setUp := func() { // as ssh does
+		t.Helper()
+		node.add("root/nodes.sh", hq.run("cat nodes.sh"))
+		node.run("sh nodes.sh")
+		node.run("rm nodes.sh")
+	}
+	setUp()
+	hq.run("fanoutctl mirror gd-a --runtime podman --name docker.io=hub --script > nodes.sh")
+	setUp()
 
 	whileCut := func() {
 		t.Helper()
@@ -171,6 +178,16 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 		hq.prints("fanoutctl tree", "3 sites: 3 synced")
 	}
 	whileCut()
+
+	// The nodes have no internet, and get the images of docker.io from a project of headquarters.
+	hq.run("podman push " + hq.build("hub/library/cache:7"))
+	hq.run("fanoutctl publish hub/library/cache:7 --wait")
+	hq.run("fanoutctl mirror gd-a --runtime containerd --name docker.io=hub --script > nodes.sh")
+	setUp()
+	node.run(ctrPull + "docker.io/library/cache:7")
+	node.run(podmanPull + "docker.io/library/cache:7")
+	node.fails(ctrPull+"docker.io/library/other:1", "gd-a|not found")
+
 	hq.run("fanoutctl ca rotate --dir /etc/fanout/ca") // all sites renew their certificates
 	for _, h := range sites {
 		h.prints("grep -c BEGIN /etc/fanout/ca.crt", "2")

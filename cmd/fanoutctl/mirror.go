@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"time"
@@ -25,6 +26,7 @@ const authorityTime = 15 * time.Second
 func (a *app) mirrorCommand() *cobra.Command {
 	var o mirror.Options
 	var dir string
+	var script bool
 	runtimes := strings.Join(mirror.Runtimes(), ", ")
 	cmd := &cobra.Command{
 		Use:   "mirror SITE --runtime RUNTIME",
@@ -34,15 +36,21 @@ then has the same name everywhere. The other registries of the site's group foll
 
 Nodes never fall back to headquarters, because that would bypass waves, freezes and budgets.
 
---dir writes the files below a directory that stands for / on a node. It replaces only files that this
-command wrote.`,
+--script prints a shell script that writes the files on a node. --dir writes them below a directory that
+stands for / on a node. Both replace only files that this command wrote.
+
+--name HOST=PROJECT adds a foreign registry, whose images headquarters keeps in a project.`,
 		Example: `  fanoutctl mirror sz-a --runtime containerd
-  fanoutctl mirror sz-a --runtime k3s --dir sz-nodes
+  fanoutctl mirror sz-a --runtime k3s --script | ssh root@node1 sh
+  fanoutctl mirror sz-a --runtime containerd --name docker.io=hub --dir sz-nodes
   fanoutctl mirror sz-a --runtime podman --name harbor.example.com --dir /`,
 		Args: args(1, 1, "one SITE"), ValidArgsFunction: a.completeSites(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.Site = args[0]; !slices.Contains(mirror.Runtimes(), o.Runtime) {
 				return wrongUsage(fmt.Sprintf("--runtime %q is not known", o.Runtime), "Use one of "+runtimes+".")
+			}
+			if script && (dir != "" || cmd.Flags().Changed("output")) {
+				return wrongUsage("--script prints only the script", "Leave out --dir and --output.")
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				m, err := askMirror(ctx, c, o)
@@ -53,6 +61,10 @@ command wrote.`,
 					return err
 				}
 				defer a.printWarnings(m.Warnings)
+				if script {
+					_, err := io.WriteString(a.stdout, m.Script())
+					return err
+				}
 				return a.print(m)
 			})
 		},
@@ -60,7 +72,9 @@ command wrote.`,
 	f := cmd.Flags()
 	f.StringVar(&o.Runtime, "runtime", "", "container runtime of the nodes: "+runtimes+" (required)")
 	f.StringVar(&dir, "dir", "", "write the files below this directory")
-	f.StringSliceVar(&o.Names, "name", nil, "registry in the names of your images, as HOST[:PORT]; can be repeated (default: those of headquarters)")
+	f.BoolVar(&script, "script", false, "print a shell script that writes the files on a node")
+	f.StringSliceVar(&o.Names, "name", nil, "registry in the names of your images, as HOST[:PORT], or as HOST[:PORT]=PROJECT "+
+		"for a foreign one; can be repeated (default: those of headquarters)")
 	f.StringVar(&o.Address, "address", "", "address at which the nodes reach the site's registry (default: what the site reports)")
 	f.BoolVar(&o.Parent, "parent", false, "let nodes pull from the group above what the site lacks; that bypasses the site's wave, freezes and budget")
 	require(cmd, "runtime")

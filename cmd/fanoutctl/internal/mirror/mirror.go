@@ -46,6 +46,8 @@ type Mirror struct {
 	Runtime       string `json:"runtime"`
 	// Names are the registries in the names of images.
 	Names []string `json:"names"`
+	// Projects has, for the names of foreign registries, the project in which headquarters keeps their images.
+	Projects map[string]string `json:"projects,omitempty"`
 	// Sources are tried in this order.
 	Sources []Source `json:"sources"`
 	Files   []File   `json:"files"`
@@ -61,7 +63,9 @@ type Mirror struct {
 func (m *Mirror) add(path, content string) { m.Files = append(m.Files, File{path, header + content}) }
 
 func (m *Mirror) warn(format string, args ...any) {
-	m.Warnings = append(m.Warnings, fmt.Sprintf(format, args...))
+	if text := fmt.Sprintf(format, args...); !slices.Contains(m.Warnings, text) {
+		m.Warnings = append(m.Warnings, text)
+	}
 }
 
 // Write writes the files below a directory that stands for the root of a node. It writes none if one of them would
@@ -81,10 +85,11 @@ func (m *Mirror) Write(dir string) error {
 			return fmt.Errorf("%s is not changed, because %s can't be asked for its settings; try again when it is "+
 				"online and upgraded, or use an empty directory", path, m.silent)
 		}
+		m.warnOfDropped(path, string(old))
 	}
 	for _, f := range slices.Backward(m.Files) { // a file comes before those that it needs
 		path := filepath.Join(dir, f.Path)
-		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		if err := makeDirs(filepath.Dir(path)); err != nil {
 			return err
 		}
 		if err := atomicfile.Replace(path, []byte(f.Content), 0o644); err != nil {
@@ -95,6 +100,21 @@ func (m *Mirror) Write(dir string) error {
 	return nil
 }
 
+// makeDirs creates the missing directories of a path with mode 0755, whatever the umask is. People copy them to a node
+// with scp, which gives the node's /etc the mode of ours.
+func makeDirs(dir string) error {
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := makeDirs(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	return os.Chmod(dir, 0o755)
+}
+
 // Text shows the files, or where they were written.
 func (m *Mirror) Text(view.Style) string {
 	var b strings.Builder
@@ -102,8 +122,13 @@ func (m *Mirror) Text(view.Style) string {
 	for _, s := range m.Sources {
 		fmt.Fprintf(&b, "  %s (%s)\n", s.URL, view.Clean(s.Site))
 	}
+	for _, name := range m.Names {
+		if project := m.Projects[name]; project != "" {
+			fmt.Fprintf(&b, "They get %s/NAME from the repository %s/NAME.\n", name, project)
+		}
+	}
 	if m.Dir == "" {
-		b.WriteString("\nPut these files on each node, or write them with --dir:\n")
+		b.WriteString("\nPut these files on each node, or write them with --script or --dir:\n")
 	} else {
 		fmt.Fprintf(&b, "\nThese files are now below %s. Each node needs them at these paths:\n", view.Clean(m.Dir))
 	}

@@ -51,7 +51,12 @@ func authority(site string) ([][]byte, error) {
 func TestFiles(t *testing.T) {
 	for _, runtime := range Runtimes() {
 		got := ""
-		for _, o := range []Options{{Site: "sz-b", Parent: true}, {Site: "hq/gd", Names: []string{"images.example.com"}}} {
+		for _, o := range []Options{
+			{Site: "sz-b", Parent: true},
+			{Site: "hq/gd", Names: []string{"images.example.com"}},
+			{Site: "sz-b", Names: []string{"docker.io=hub"}},
+			{Site: "hq/gd", Names: []string{"images.example.com", "docker.io=hub", "quay.io=tools"}},
+		} {
 			o.Runtime, o.Authority = runtime, authority
 			m, err := New(tree(), o)
 			if err != nil {
@@ -79,29 +84,13 @@ func TestRefusals(t *testing.T) {
 		"no group above":        {Site: "gd-a", Parent: true},
 		"no host name":          {Site: "gd-a"},
 		"--name":                {Site: "hn-a", Address: "hn.example.com", Names: []string{"hq.example.com/team"}},
+		"is not a project":      {Site: "gd-a", Names: []string{"hq.example.com", "docker.io=../x"}},
+		"two meanings":          {Site: "gd-a", Names: []string{"docker.io", "docker.io=hub"}},
 		"the registry of bad-a": {Site: "bad-a"},
 	} {
 		o.Runtime, o.Authority = "podman", authority
 		if _, err := New(tree()[1:], o); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: got %v, want %q", o, err, want)
-		}
-	}
-}
-
-func TestWrite_KeepsOtherFiles(t *testing.T) {
-	m, err := New(tree(), Options{Site: "sz-b", Runtime: "k3s", Authority: authority})
-	if err != nil {
-		t.Fatal(err)
-	}
-	dir := t.TempDir()
-	file := filepath.Join(dir, "etc/rancher/k3s/registries.yaml")
-	if err := errors.Join(m.Write(dir), m.Write(dir)); err != nil {
-		t.Fatal(err)
-	}
-	for old, want := range map[string]string{"mine": "not overwritten", header + "earlier": "sz-off can't be asked"} {
-		err = errors.Join(os.WriteFile(file, []byte(old), 0o600), m.Write(dir))
-		if text, _ := os.ReadFile(file); err == nil || !strings.Contains(err.Error(), want) || string(text) != old {
-			t.Errorf("the file has %q (%v)", text, err)
 		}
 	}
 }

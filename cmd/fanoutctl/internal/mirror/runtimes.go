@@ -18,7 +18,9 @@ var runtimes = map[string]func(*Mirror){
 		m.hostsFiles("/etc/containerd/certs.d")
 		m.Steps = []string{`containerd reads them at each pull if "containerd config dump" shows
 config_path = "/etc/containerd/certs.d" for its registries. Otherwise it pulls
-from headquarters: set that in /etc/containerd/config.toml, and restart it.`}
+from headquarters: set that in /etc/containerd/config.toml, and restart it.
+Name only that directory: containerd 2.2 can ignore a list with a colon.
+Remove registry.mirrors there, or the plugin for Kubernetes does not start.`}
 	},
 	"docker": func(m *Mirror) {
 		m.hostsFiles("/etc/docker/certs.d")
@@ -27,8 +29,12 @@ from headquarters: set that in /etc/containerd/config.toml, and restart it.`}
 headquarters.`}
 	},
 	"k3s": func(m *Mirror) {
-		m.k3sFiles()
+		m.rancherFiles("/etc/rancher/k3s")
 		m.Steps = []string{"Then restart k3s or k3s-agent. It no longer falls back to the original host for\nany mirror in registries.yaml."}
+	},
+	"rke2": func(m *Mirror) {
+		m.rancherFiles("/etc/rancher/rke2")
+		m.Steps = []string{"Then restart rke2-server or rke2-agent. It no longer falls back to the original\nhost for any mirror in registries.yaml."}
 	},
 	"cri-o": func(m *Mirror) {
 		m.containersFiles()
@@ -46,16 +52,16 @@ func Runtimes() []string { return slices.Sorted(maps.Keys(runtimes)) }
 // move is a rule of registry.names that only replaces the first parts of a name. rest is "", "*" or "**".
 type move struct{ from, to, rest string }
 
-// moves returns the rules of a source that the runtime can follow, and warns of the others. can gets the last rule
+// moves returns the rules for a name at a source that the runtime can follow, and warns of the others. can gets the last rule
 // first, since that is the widest, together with those that it has accepted.
-func (m *Mirror) moves(s Source, can func(x move, accepted []move) bool) (out []move) {
+func (m *Mirror) moves(name string, s Source, can func(x move, accepted []move) bool) (out []move) {
 	split := func(pattern string) (start, rest string) {
 		if dir, last := path.Split(pattern); last == "*" || last == "**" {
 			return strings.TrimSuffix(dir, "/"), last
 		}
 		return pattern, ""
 	}
-	for _, r := range slices.Backward(s.rules) {
+	for _, r := range slices.Backward(m.rulesFor(name, s)) {
 		from, rest := split(r.Match)
 		to, same := split(r.As)
 		if x := (move{from, to, rest}); rest == same && !strings.Contains(from+to, "*") && can(x, out) {
@@ -86,13 +92,24 @@ func (m *Mirror) addAuthorities(dir string) {
 	}
 }
 
-// hostsFiles adds containerd's hosts.toml. It tries each host, and then the server, which is headquarters by default.
-// Version 1.6 needs at least one host.
+// hostsFiles adds containerd's hosts.toml for each name.
 func (m *Mirror) hostsFiles(dir string) {
-	text := ""
+	for _, name := range m.Names {
+		m.add(path.Join(dir, name, "hosts.toml"), m.hostsFile(name))
+		m.addAuthorities(path.Join(dir, name))
+	}
+}
+
+// dialTimeout is how long containerd waits for a machine before it tries the next one. It does so for each request, and
+// its default is 30 seconds. Older versions ignore the key.
+const dialTimeout = `dial_timeout = "2s"` + "\n"
+
+// hostsFile returns one hosts.toml. containerd tries each host, and then the server, which is the original registry by
+// default. Version 1.6 needs at least one host.
+func (m *Mirror) hostsFile(name string) (text string) {
 	for i, s := range m.Sources {
 		address, keys := s.URL, `capabilities = ["pull", "resolve"]`+"\n"
-		for _, x := range m.moves(s, func(x move, _ []move) bool { return x.from == "" && x.rest == "**" }) {
+		for _, x := range m.moves(name, s, func(x move, _ []move) bool { return x.from == "" && x.rest == "**" }) {
 			address, keys = s.URL+path.Join("/v2", x.to), keys+"override_path = true\n"
 		}
 		if s.authority != "" {
@@ -101,23 +118,36 @@ func (m *Mirror) hostsFiles(dir string) {
 		last := i == len(m.Sources)-1
 		if last {
 			text = fmt.Sprintf("server = %q\n%s", address, keys) + text
+		} else {
+			keys += dialTimeout
 		}
 		if !last || i == 0 {
 			text += fmt.Sprintf("\n[host.%q]\n%s", address, keys)
 		}
 	}
+	return text
+}
+
+// containersFiles adds the registries.conf of Podman and CRI-O.
+func (m *Mirror) containersFiles() {
+	text := ""
 	for _, name := range m.Names {
-		m.add(path.Join(dir, name, "hosts.toml"), text)
-		m.addAuthorities(path.Join(dir, name))
+		text += m.registryTables(name)
+	}
+	m.add("/etc/containers/registries.conf.d/50-fanout.conf", text)
+	for _, s := range m.Sources {
+		if s.authority != "" {
+			m.add(path.Join("/etc/containers/certs.d", s.host, authorityFile), s.authority)
+		}
 	}
 }
 
-// containersFiles adds the registries.conf of Podman and CRI-O. They choose the table with the longest prefix, try
-// its mirrors, and then its location.
-func (m *Mirror) containersFiles() {
+// registryTables returns the tables of a name in registries.conf. The runtime chooses the table with the longest prefix,
+// tries its mirrors, and then its location.
+func (m *Mirror) registryTables(name string) (text string) {
 	prefixes, moves := []string{""}, make([][]move, len(m.Sources))
 	for i, s := range m.Sources {
-		moves[i] = m.moves(s, func(x move, _ []move) bool { return x.rest == "**" || x.from != "" })
+		moves[i] = m.moves(name, s, func(x move, _ []move) bool { return x.rest == "**" || x.from != "" })
 		for _, x := range moves[i] {
 			if !slices.Contains(prefixes, x.from) {
 				prefixes = append(prefixes, x.from)
@@ -137,56 +167,36 @@ func (m *Mirror) containersFiles() {
 		}
 		return keys
 	}
-	text, last := "", len(m.Sources)-1
-	for _, name := range m.Names {
-		for _, prefix := range prefixes {
-			text += fmt.Sprintf("\n[[registry]]\nprefix = %q\n%s", path.Join(name, prefix), location(last, prefix))
-			for i := range last {
-				text += "[[registry.mirror]]\n" + location(i, prefix)
-			}
+	last := len(m.Sources) - 1
+	for _, prefix := range prefixes {
+		text += fmt.Sprintf("\n[[registry]]\nprefix = %q\n%s", path.Join(name, prefix), location(last, prefix))
+		for i := range last {
+			text += "[[registry.mirror]]\n" + location(i, prefix)
 		}
 	}
-	m.add("/etc/containers/registries.conf.d/50-fanout.conf", text)
-	for _, s := range m.Sources {
-		if s.authority != "" {
-			m.add(path.Join("/etc/containers/certs.d", s.host, authorityFile), s.authority)
-		}
-	}
+	return text
 }
 
-// k3sFiles adds registries.yaml. Its rewrites apply to all endpoints, and in any order, so they must not overlap.
-func (m *Mirror) k3sFiles() {
-	const dir = "/etc/rancher/k3s"
+// rancherFiles adds the registries.yaml of k3s or RKE2.
+func (m *Mirror) rancherFiles(dir string) {
 	first := m.Sources[0]
 	m.Sources = slices.DeleteFunc(m.Sources, func(s Source) bool {
 		differs := !slices.Equal(s.rules, first.rules)
 		if differs {
-			m.warn("%s is left out, because k3s can't follow other registry.names there than at %s", s.Site, first.Site)
+			m.warn("%s is left out, because %s can't follow other registry.names there than at %s", s.Site, m.Runtime, first.Site)
 		}
 		return differs
 	})
-	keys, configs := "    endpoint:\n", ""
+	endpoints, configs := "    endpoint:\n", ""
 	for _, s := range m.Sources {
-		keys += fmt.Sprintf("    - %q\n", s.URL)
+		endpoints += fmt.Sprintf("    - %q\n", s.URL)
 		if s.authority != "" {
 			configs += fmt.Sprintf("  %q:\n    tls: {ca_file: %s}\n", s.host, path.Join(dir, authorityFile))
 		}
 	}
-	for i, x := range m.moves(first, func(x move, accepted []move) bool {
-		name := path.Join(x.from, strings.ReplaceAll(x.rest, "*", "x"))
-		return !slices.ContainsFunc(accepted, func(y move) bool { return regexp.MustCompile(y.pattern()).MatchString(name) })
-	}) {
-		if i == 0 {
-			keys += "    rewrite:\n"
-		}
-		if x.rest != "" {
-			x.to = path.Join(x.to, "$1")
-		}
-		keys += fmt.Sprintf("      %q: %q\n", x.pattern(), x.to)
-	}
 	text := "mirrors:\n"
 	for _, name := range m.Names {
-		text += fmt.Sprintf("  %q:\n%s", name, keys)
+		text += fmt.Sprintf("  %q:\n%s%s", name, endpoints, m.rewrites(name, first))
 	}
 	if configs != "" {
 		text += "configs:\n" + configs
@@ -194,6 +204,25 @@ func (m *Mirror) k3sFiles() {
 	m.add(dir+"/registries.yaml", text)
 	m.add(dir+"/config.yaml.d/50-fanout.yaml", "disable-default-registry-endpoint: true\n")
 	m.addAuthorities(dir)
+}
+
+// rewrites returns the rewrites of a name in registries.yaml. They apply to all endpoints, and in any order, so they must
+// not overlap.
+func (m *Mirror) rewrites(name string, s Source) (text string) {
+	overlapsNone := func(x move, accepted []move) bool {
+		example := path.Join(x.from, strings.ReplaceAll(x.rest, "*", "x"))
+		return !slices.ContainsFunc(accepted, func(y move) bool { return regexp.MustCompile(y.pattern()).MatchString(example) })
+	}
+	for i, x := range m.moves(name, s, overlapsNone) {
+		if i == 0 {
+			text += "    rewrite:\n"
+		}
+		if x.rest != "" {
+			x.to = path.Join(x.to, "$1")
+		}
+		text += fmt.Sprintf("      %q: %q\n", x.pattern(), x.to)
+	}
+	return text
 }
 
 // pattern returns a regular expression for the names that move.

@@ -22,7 +22,7 @@ type Options struct {
 	Site string
 	// Runtime is one of Runtimes.
 	Runtime string
-	// Names replace those of headquarters' registries.
+	// Names are HOST, which replaces the names of headquarters' registries, or HOST=PROJECT for a foreign registry.
 	Names []string
 	// Address replaces that of the site's registry.
 	Address string
@@ -34,7 +34,7 @@ type Options struct {
 
 // New returns the files for the nodes of a site in a tree.
 func New(tree []*adminv1.TreeGroup, o Options) (*Mirror, error) {
-	m := &Mirror{SchemaVersion: view.SchemaVersion, Runtime: o.Runtime}
+	m := &Mirror{SchemaVersion: view.SchemaVersion, Runtime: o.Runtime, Projects: map[string]string{}}
 	groups := map[string]*adminv1.TreeGroup{}
 	for _, g := range tree {
 		groups[g.GetGroup()] = g
@@ -71,29 +71,6 @@ func New(tree []*adminv1.TreeGroup, o Options) (*Mirror, error) {
 		m.Steps = append(m.Steps, "Private projects need a login at the site's registry: see docs/clusters.md.")
 	}
 	return m, nil
-}
-
-// setNames sets the registries in the names of images: those given, or else those of headquarters.
-func (m *Mirror) setNames(hq *adminv1.TreeGroup, names []string) error {
-	if len(names) == 0 {
-		for _, s := range hq.GetMembers() {
-			names = append(names, urlsOf(s)...)
-		}
-	}
-	for _, name := range names {
-		u, err := parseAddress(name)
-		if err != nil {
-			return fmt.Errorf("--name: %w", err)
-		}
-		if !slices.Contains(m.Names, u.Host) {
-			m.Names = append(m.Names, u.Host)
-		}
-	}
-	if len(m.Names) == 0 {
-		return &advice.Problem{What: "this agent knows no host name of headquarters' registry",
-			Hint: "Name the registry that your manifests use, such as: --name hq.example.com:5000"}
-	}
-	return nil
 }
 
 // addGroup adds the registries of a group, first that of the chosen site.

@@ -1,0 +1,102 @@
+package mirror
+
+import (
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/names/rename"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// A name is a registry in the names of images. It stands for headquarters, or for a foreign registry such as docker.io,
+// whose images headquarters keeps in a project.
+
+var validProject = regexp.MustCompile(`^[a-z0-9]+([._-][a-z0-9]+)*$`)
+
+// setNames sets the names, each given as HOST or HOST=PROJECT. Without any of the first kind, it adds those of headquarters.
+func (m *Mirror) setNames(hq *adminv1.TreeGroup, names []string) error {
+	isOwn := func(name string) bool { return !strings.Contains(name, "=") }
+	if !slices.ContainsFunc(names, isOwn) {
+		var own []string
+		for _, s := range hq.GetMembers() {
+			own = append(own, urlsOf(s)...)
+		}
+		if len(own) == 0 {
+			return &advice.Problem{What: "this agent knows no host name of headquarters' registry",
+				Hint: "Name the registry that your manifests use, such as: --name hq.example.com:5000"}
+		}
+		names = append(own, names...)
+	}
+	for _, name := range names {
+		if err := m.addName(name); err != nil {
+			return fmt.Errorf("--name: %w", err)
+		}
+	}
+	return nil
+}
+
+func (m *Mirror) addName(name string) error {
+	address, project, isForeign := strings.Cut(name, "=")
+	u, err := parseAddress(address)
+	if err != nil {
+		return err
+	}
+	if isForeign && !validProject.MatchString(project) {
+		return fmt.Errorf("%.100q is not a project; write the first part of the names at headquarters, such as docker.io=hub", project)
+	}
+	if slices.Contains(m.Names, u.Host) {
+		if m.Projects[u.Host] != project {
+			return fmt.Errorf("%s is given with two meanings; give each registry once", u.Host)
+		}
+		return nil
+	}
+	m.Names = append(m.Names, u.Host)
+	if isForeign {
+		m.Projects[u.Host] = project
+	}
+	return nil
+}
+
+// rulesFor returns the rules that turn the repositories below a name into those in the registry of a source.
+func (m *Mirror) rulesFor(name string, s Source) (rules []rename.Rule) {
+	project := m.Projects[name]
+	if project == "" {
+		return s.rules
+	}
+	for _, r := range s.rules {
+		first, rest, hasProject := strings.Cut(r.Match, "/")
+		prefix, keepsName := strings.CutSuffix(r.As, "**")
+		switch {
+		case first == project && hasProject:
+			rules = append(rules, rename.Rule{Match: rest, As: r.As})
+			if rest == "**" {
+				return rules
+			}
+		case r.Match == "**" && keepsName:
+			return append(rules, rename.Rule{Match: "**", As: path.Join(prefix, project, "**")})
+		case r.Match == "**", hasProject && strings.Contains(first, "*"):
+			m.warn("the files for %s ignore the rule of %s that stores %s as %s", name, s.Site, r.Match, r.As)
+		}
+	}
+	return append(rules, rename.Rule{Match: "**", As: project + "/**"})
+}
+
+// namesInFile finds the names in a file that has all of them: registries.conf, or the mirrors of registries.yaml. The
+// script for the nodes uses the same expression.
+const namesInFile = `^(prefix = |  )"([^"/]+)`
+
+// warnOfDropped warns if an earlier file has names that the new one lacks.
+func (m *Mirror) warnOfDropped(file, earlier string) {
+	mirrors, _, _ := strings.Cut(earlier, "\nconfigs:")
+	for _, match := range regexp.MustCompile("(?m)"+namesInFile).FindAllStringSubmatch(mirrors, -1) {
+		if name := match[2]; !slices.Contains(m.Names, name) {
+			m.warn(dropped, file, name)
+		}
+	}
+}
+
+const dropped = "%s no longer has %s, so nodes pull its images from that host again; to keep it, give all names in one command"

@@ -1,0 +1,117 @@
+//go:build unix
+
+package mirror
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// writers put the files below a directory, and return what they say.
+var writers = map[string]func(m *Mirror, dir string) (string, error){
+	"dir": func(m *Mirror, dir string) (string, error) {
+		if err := m.Write(dir); err != nil {
+			return err.Error(), err
+		}
+		return strings.Join(m.Warnings, "\n"), nil
+	},
+	"script": func(m *Mirror, dir string) (string, error) { return runScript(m.Script(), dir) },
+}
+
+func runScript(script, dir string) (string, error) {
+	sh := exec.Command("sh", "-s", dir)
+	sh.Stdin = strings.NewReader(script)
+	out, err := sh.CombinedOutput()
+	return string(out), err
+}
+
+func filesFor(t *testing.T, site, runtime string, names ...string) *Mirror {
+	t.Helper()
+	m, err := New(tree(), Options{Site: site, Runtime: runtime, Names: names, Authority: authority})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return m
+}
+
+// New directories are readable for all, whatever the umask is. Those that exist keep their mode.
+func TestWrite_Modes(t *testing.T) {
+	defer syscall.Umask(syscall.Umask(0o027))
+	for how, write := range writers {
+		for _, runtime := range Runtimes() {
+			m, dir := filesFor(t, "sz-b", runtime, "docker.io=hub"), filepath.Join(t.TempDir(), "it's a node")
+			if err := os.Mkdir(dir, 0o700); err != nil {
+				t.Fatal(err)
+			}
+			if said, err := write(m, dir); err != nil {
+				t.Fatalf("%s, %s: %v: %s", how, runtime, err, said)
+			}
+			modes := map[string]os.FileMode{"": 0o700, "etc": 0o755}
+			for _, f := range m.Files {
+				modes[f.Path], modes[filepath.Dir(f.Path)] = 0o644, 0o755
+				if text, err := os.ReadFile(filepath.Join(dir, f.Path)); string(text) != f.Content {
+					t.Errorf("%s, %s: %s has %q; error: %v", how, runtime, f.Path, text, err)
+				}
+			}
+			for name, want := range modes {
+				if info, err := os.Stat(filepath.Join(dir, name)); err != nil || info.Mode().Perm() != want {
+					t.Errorf("%s, %s: /%s does not have the mode %o; error: %v", how, runtime, name, want, err)
+				}
+			}
+		}
+	}
+}
+
+func TestWrite_KeepsOtherFiles(t *testing.T) {
+	for how, write := range writers {
+		m, dir := filesFor(t, "sz-b", "k3s"), t.TempDir()
+		for range 2 {
+			if said, err := write(m, dir); err != nil {
+				t.Fatalf("%s: %v: %s", how, err, said)
+			}
+		}
+		file, other := filepath.Join(dir, "etc/rancher/k3s/registries.yaml"), filepath.Join(dir, m.Files[1].Path)
+		for old, want := range map[string]string{"mine": "not overwritten", header + "earlier": "sz-off can't be asked"} {
+			if err := errors.Join(os.WriteFile(file, []byte(old), 0o600), os.RemoveAll(other)); err != nil {
+				t.Fatal(err)
+			}
+			said, err := write(m, dir)
+			if text, _ := os.ReadFile(file); err == nil || !strings.Contains(said, want) || string(text) != old {
+				t.Errorf("%s: the file has %q, and the answer is %q", how, text, said)
+			}
+			if _, err := os.Stat(other); err == nil {
+				t.Errorf("%s: %s is written although another file is refused", how, other)
+			}
+		}
+	}
+}
+
+func TestWrite_NamesADroppedRegistry(t *testing.T) {
+	for how, write := range writers {
+		for _, runtime := range []string{"rke2", "podman"} {
+			dir := t.TempDir()
+			for _, step := range []struct {
+				names   []string
+				dropped int
+			}{{[]string{"docker.io=hub"}, 0}, {[]string{"docker.io=hub", "quay.io=quay"}, 0}, {[]string{"quay.io=quay"}, 1}} {
+				said, err := write(filesFor(t, "gd-a", runtime, step.names...), dir)
+				if err != nil || strings.Count(said, "no longer has") != step.dropped || strings.Count(said, "has docker.io") != step.dropped {
+					t.Errorf("%s, %s, %v: %v: %s", how, runtime, step.names, err, said)
+				}
+			}
+		}
+	}
+}
+
+func TestScript_CutOff(t *testing.T) {
+	script, dir := filesFor(t, "sz-b", "containerd").Script(), t.TempDir()
+	said, err := runScript(script[:strings.LastIndex(script, "\nput ")], dir)
+	if written, _ := os.ReadDir(dir); err == nil || len(written) > 0 {
+		t.Errorf("a part of the script has written %v: %s", written, said)
+	}
+}
