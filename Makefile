@@ -83,6 +83,10 @@ test-long: ## run the tests that are long by nature: fault runs, upgrades, the w
 	@git cat-file -e d3720f4^{commit} 2>/dev/null || echo "The tests of upgrades are skipped: the history here does not reach back to d3720f4." >&2
 	$(TEST) -run '_Long$$' -count 1 -timeout 120m -parallel 4 $(LONG_PACKAGES)
 
+.PHONY: test-cluster
+test-cluster: ## test in a real Kubernetes cluster of one node; it needs root
+	$(TEST) -count 1 ./integration/kubernetes
+
 .PHONY: test-deploy
 test-deploy: ## test the chart, the Compose file and the alerts; this compiles Helm and Prometheus
 	cd deploy/test && $(TEST) -count 1 ./...

@@ -29,6 +29,21 @@ if is_selected long; then
 	need haproxy
 	need chromium
 fi
+if is_selected cluster; then
+	need containerd
+	need runc
+	need ip iproute2
+	need iptables
+	need /usr/lib/cni/ptp containernetworking-plugins
+
+	# Debian does not have these programs, so they come from conda-forge.
+	kubernetes=${XDG_CACHE_HOME:-$HOME/.cache}/fanout-test/kubernetes-1.34
+	PATH=$PATH:$kubernetes/bin
+	if [ "$(id -u)" = 0 ] && command -v micromamba >/dev/null && [ ! -e "$kubernetes/bin/kubelet" ]; then
+		micromamba create -q -y -p "$kubernetes" --override-channels -c conda-forge \
+			kubernetes=1.34 kubernetes-helm etcd coredns >/dev/null || echo "Kubernetes was not installed" >&2
+	fi
+fi
 
 # This package is only unpacked, because it would start a server on all addresses. Its directory is the same in each run,
 # since another PATH makes Go run cached tests again.

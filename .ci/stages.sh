@@ -46,8 +46,8 @@ run_stage() {
 		failed+=" $name"
 	fi
 	case $name in
-	long | processes | deploy) cat "$work/$name.skipped" ;;
-	*) sed '/^[^:]*_Long[:/]/d' "$work/$name.skipped" ;; # -short leaves these to the stage "long"
+	long | processes | deploy | cluster) cat "$work/$name.skipped" ;;
+	*) sed -e '/^[^:]*_Long[:/]/d' -e '/^[^:]*kubernetes[ .]/d' "$work/$name.skipped" ;; # -short leaves these to long stages
 	esac >>"$SKIPPED"
 	note_time "$name" "$result" "$began"
 }

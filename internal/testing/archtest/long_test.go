@@ -13,7 +13,8 @@ import (
 func TestLongTests(t *testing.T) {
 	for _, p := range load(t) {
 		rel, ok := p.rel()
-		if !ok {
+		runsInFull := rel == "integration/kubernetes" // make test-cluster runs all its tests
+		if !ok || runsInFull {
 			continue
 		}
 		for _, file := range slices.Concat(p.TestGoFiles, p.XTestGoFiles) {
