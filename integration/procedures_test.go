@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -49,7 +48,7 @@ func (o *operated) commands(heading string) (lines []string) {
 	_, text, _ := strings.Cut(o.manual, "# "+heading+"\n")
 	text, _, _ = strings.Cut(text, "\n#")
 	text = strings.NewReplacer("/backup", o.home, "/etc/fanout", o.path("hq-a", "etc")).Replace(text)
-	return regexp.MustCompile(`(?m)^ *(fanoutctl|tar|mkdir|mv) .*`).FindAllString(text, -1)
+	return regexp.MustCompile(`(?m)^ *(fanoutctl|mkdir|mv) .*`).FindAllString(text, -1)
 }
 
 func (o *operated) try(site, line string) (string, error) {
@@ -174,15 +173,11 @@ func (o *operated) restore() {
 	o.stop["hq-a"]()
 	o.must(os.RemoveAll(o.at("hq-a").dir))
 	steps := o.commands("Restore headquarters on a new machine")
-	o.must(exec.CommandContext(o.t.Context(), "tar", strings.Fields(steps[0])[1:]...).Run())
+	o.ctl("hq-a", steps[0]+" --dir "+o.path("hq-a", "etc"))
 	if _, err := os.Stat(o.path("hq-a", "etc/trust/root.key")); !errors.Is(err, fs.ErrNotExist) {
 		o.t.Errorf("the backup has root.key: %v", err)
 	}
 	o.must(os.CopyFS(o.path("hq-a", "data/registry"), os.DirFS(filepath.Join(o.home, "registry"))))
-	file := o.path("hq-a", "etc/fanoutd.yaml")
-	text, err := os.ReadFile(file)
-	o.must(err)
-	o.must(os.WriteFile(file, append(text, "publish: {existing: ignore}\n"...), 0o600))
 	o.start("hq-a")
 	o.ctl("hq-a", steps[1])
 	for _, site := range []string{"gd-a", "hn-a", "sz-a"} {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/install/backup"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -25,12 +26,14 @@ func (a *app) backupCommand() *cobra.Command {
 files that it names, the certificate authority, and the signing key. It contains neither root.key
 nor images. An existing file is replaced only when the new one is complete.
 
-FILE is secret: anybody who has it can act as headquarters. It gets mode 0600.
+FILE is secret: anybody who has it can act as headquarters. It gets mode 0600. If FILE is "-", the
+archive goes to stdout, which must not be a terminal, and all text goes to stderr.
 
-Run the command on the machine of an agent of headquarters, as root or as the agent's user. To
-restore, run "tar -xf FILE -C /" on the new machine, start the agent, and run "fanoutctl catalog
-restore /etc/fanout/catalog.saved". docs/operations.md has all steps.`,
-		Example:           `  fanoutctl backup /backup/headquarters.tar`,
+Run the command on the machine or in the pod of an agent of headquarters, as root or as the agent's
+user. To restore, run "fanoutctl restore FILE" on the new machine, start the agent, and run
+"fanoutctl catalog restore FILE". docs/backup.md has all steps.`,
+		Example: `  fanoutctl backup /backup/headquarters.tar
+  kubectl exec fanout-hq-0 -- fanoutctl backup --config /var/lib/fanoutd/config/fanoutd.yaml - > headquarters.tar`,
 		Args:              args(1, 1, "one FILE"),
 		ValidArgsFunction: completeFiles,
 		RunE:              func(cmd *cobra.Command, args []string) error { return a.backUp(cmd.Context(), config, args[0]) },
@@ -41,6 +44,10 @@ restore /etc/fanout/catalog.saved". docs/operations.md has all steps.`,
 
 func (a *app) backUp(ctx context.Context, config, name string) error {
 	const where = "Run the command on a machine of headquarters, as root or as the agent's user. --config names the agent's file."
+	toStdout := name == "-"
+	if toStdout && screen.Keyboard(a.stdout) {
+		return wrongUsage("a backup is not written to a terminal", `Add "> FILE". With kubectl exec, leave out -t.`)
+	}
 	contents, err := backup.List(config, os.LookupEnv)
 	if err != nil {
 		return &advice.Problem{What: err.Error(), Hint: where, Err: err}
@@ -52,11 +59,11 @@ func (a *app) backUp(ctx context.Context, config, name string) error {
 		return &advice.Problem{What: cfg.Group + " is not headquarters, and gets its catalog from its parent", Hint: where}
 	case a.flags.context != "" || a.flags.server != "" && a.flags.server != socket:
 		return wrongUsage("a backup uses only the agent on this machine", "Leave out --server and --context.")
-	case name == "-" || slices.Contains(contents.Files, path):
+	case slices.Contains(contents.Files, path):
 		return wrongUsage("a backup needs a file of its own", "Name one, such as /backup/headquarters.tar.")
 	}
 	a.flags.server = socket
-	temp, done, err := tempCatalog()
+	temp, done, err := tempCatalog(cfg.DataDir) // an archive needs the size of the catalog before its content
 	if err != nil {
 		return err
 	}
@@ -71,7 +78,12 @@ func (a *app) backUp(ctx context.Context, config, name string) error {
 	if saved.Access().GetAuthority() != nil && cfg.Authority.Dir == "" {
 		fmt.Fprintln(a.stderr, "Warning: this site does not have the certificate authority. Back up a member that has authority.dir.")
 	}
-	if err := replaceFile(name, func(w io.Writer) error { return contents.Write(w, temp.Name()) }); err != nil {
+	if toStdout {
+		err = contents.Write(a.stdout, temp)
+	} else {
+		err = replaceFile(name, func(w io.Writer) error { return contents.Write(w, temp) })
+	}
+	if err != nil {
 		return err
 	}
 	if err := backup.Note(cfg.DataDir); err != nil {
@@ -79,6 +91,12 @@ func (a *app) backUp(ctx context.Context, config, name string) error {
 	}
 	fmt.Fprintln(a.stderr, "The backup is secret: it has the configuration and the keys of headquarters. Keep it safe, on another machine.\n"+
 		"It has neither root.key nor images.")
-	return a.print(view.SavedCatalog{SchemaVersion: view.SchemaVersion, File: name, Epoch: saved.Position().GetEpoch(),
-		Revision: saved.Position().GetRevision(), Records: saved.records})
+	doc := view.SavedCatalog{SchemaVersion: view.SchemaVersion, File: name, Epoch: saved.Position().GetEpoch(),
+		Revision: saved.Position().GetRevision(), Records: saved.records}
+	if toStdout {
+		doc.File = "stdout"
+		fmt.Fprint(a.stderr, doc.Text(a.style()))
+		return nil
+	}
+	return a.print(doc)
 }

@@ -15,14 +15,13 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/install/backup"
+	"github.com/fanout-io/fanout/internal/install/service"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// catalogPart is the size of the data in one message.
-const catalogPart = 1 << 20
 
 func (a *app) catalogCommand() *cobra.Command {
 	return parent(&cobra.Command{
@@ -61,8 +60,9 @@ func (a *app) catalogRestoreCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Restore a saved catalog at a new headquarters",
-		Long: `Restore the catalog in FILE, or from stdin if FILE is "-", at a new headquarters. Headquarters
-must not have published anything yet.
+		Long: `Restore the catalog in FILE, or from stdin if FILE is "-", at a new headquarters. FILE is from
+"fanoutctl backup" or from "fanoutctl catalog save". Of a backup, only the catalog is sent.
+Headquarters must not have published anything yet.
 
 The restored catalog starts a new epoch at the saved revision. Groups that had received no more
 than that revision continue automatically. Groups that had received newer revisions keep what they
@@ -71,19 +71,24 @@ have and report "foreign epoch" until an operator runs "fanoutctl epoch accept" 
 With signed records, the groups return later purges and revocations to headquarters when they
 connect. Without them, repeat those yourself. Always repeat later changes of roles and policies.
 
-The leader of headquarters needs free space for a copy of FILE in its dataDir.
+The leader of headquarters needs free space for a copy of the catalog in its dataDir.
 If the restore is interrupted, nothing can be published until you run it again.`,
 		Example: `  fanoutctl --server hq-a:7400 catalog restore /backup/catalog
-  gunzip < /backup/catalog.gz | fanoutctl catalog restore -`,
+  gunzip < /backup/catalog.gz | fanoutctl catalog restore -
+  kubectl exec -i fanout-hq-0 -- fanoutctl catalog restore - < headquarters.tar`,
 		Args:              args(1, 1, "one FILE"),
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			file, done, err := a.openCatalog(args[0])
+			in, err := a.openBackup(args[0])
 			if err != nil {
 				return err
 			}
-			defer done()
-			return a.restoreCatalog(cmd.Context(), file, args[0], yes)
+			defer in.Close()
+			saved, err := backup.CatalogIn(in)
+			if err != nil {
+				return damagedCatalog(inputName(args[0]), err)
+			}
+			return a.restoreCatalog(cmd.Context(), saved, inputName(args[0]), yes)
 		},
 	}
 	cmd.Flags().BoolVar(&yes, "yes", false, "restore FILE even if it has only a part of the catalog")
@@ -107,7 +112,7 @@ the command reports which part it is and requires --yes.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := a.bounded(cmd.Context())
 			defer cancel()
-			file, done, err := tempCatalog()
+			file, done, err := tempCatalog(service.DataDir)
 			if err != nil {
 				return err
 			}
@@ -120,6 +125,9 @@ the command reports which part it is and requires --yes.`,
 			})
 			a.flags.server = server
 			if err != nil {
+				return err
+			}
+			if _, err := file.Seek(0, io.SeekStart); err != nil {
 				return err
 			}
 			return a.restoreCatalog(ctx, file, from, yes)
@@ -269,47 +277,51 @@ func replaceFile(name string, write func(io.Writer) error) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// tempCatalog creates a temporary file. done closes and removes it.
-func tempCatalog() (f *os.File, done func(), err error) {
-	f, err = os.CreateTemp("", "fanout-catalog-")
+// tempCatalog creates a temporary file. It uses dataDir if the usual directory can't be written, as in a pod. done closes
+// and removes the file.
+func tempCatalog(dataDir string) (f *os.File, done func(), err error) {
+	const prefix = "fanout-catalog-"
+	f, err = os.CreateTemp("", prefix)
 	if err != nil {
-		return nil, nil, err
+		var errInData error
+		if f, errInData = os.CreateTemp(dataDir, prefix); errInData != nil {
+			return nil, nil, &advice.Problem{What: "creating a temporary file: " + err.Error(), Err: err,
+				Hint: "Set TMPDIR to a directory that you can write to."}
+		}
 	}
+	_ = os.Remove(f.Name()) // so that a killed process leaves nothing behind, if the system can remove an open file
 	return f, func() {
 		_ = f.Close() // nothing more is written to it
 		_ = os.Remove(f.Name())
 	}, nil
 }
 
-// openCatalog opens a saved catalog. It is read twice, so stdin is copied to a file first.
-func (a *app) openCatalog(name string) (*os.File, func(), error) {
-	if name != "-" {
-		f, err := os.Open(name)
+// restoreCatalog sends a saved catalog to headquarters. If it is incomplete, yes is required.
+func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes bool) error {
+	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+		var saved checkedCatalog
+		r, err := upload(ctx, c, in, func(r io.Reader) (err error) {
+			if saved, err = checkCatalog(r); err != nil {
+				return damagedCatalog(name, err)
+			}
+			return a.acceptCatalog(saved, name, yes)
+		})
 		if err != nil {
-			return nil, nil, err
+			return err
 		}
-		return f, func() { _ = f.Close() }, nil
-	}
-	f, done, err := tempCatalog()
-	if err != nil {
-		return nil, nil, err
-	}
-	if _, err := io.Copy(f, a.stdin); err != nil {
-		done()
-		return nil, nil, fmt.Errorf("reading stdin: %w", err)
-	}
-	return f, done, nil
+		if saved.Access() != nil {
+			fmt.Fprintln(a.stderr, "Roles are now as they were saved. To see which later decisions you must repeat, run: fanoutctl catalog restore --help")
+		}
+		return a.print(view.RestoredOf(r))
+	})
 }
 
-// restoreCatalog sends a saved catalog to headquarters. If it is incomplete, yes is required.
-func (a *app) restoreCatalog(ctx context.Context, file io.ReadSeeker, name string, yes bool) error {
-	if _, err := file.Seek(0, io.SeekStart); err != nil {
-		return err
-	}
-	saved, err := checkCatalog(file)
-	if err != nil {
-		return &advice.Problem{What: name + ": " + err.Error(), Hint: "Nothing was changed. Use another backup, or run: fanoutctl catalog adopt", Err: err}
-	}
+func damagedCatalog(name string, err error) error {
+	return &advice.Problem{What: name + ": " + err.Error(), Hint: "Nothing was changed. Use another backup, or run: fanoutctl catalog adopt", Err: err}
+}
+
+// acceptCatalog warns of what a saved catalog lacks. Without yes, it refuses one that lacks records.
+func (a *app) acceptCatalog(saved checkedCatalog, name string, yes bool) error {
 	if part := partOnly(saved.Snapshot); part != "" {
 		warning := fmt.Sprintf("%s has only a part of the catalog: %s. Headquarters will lose everything else", screen.Clean(name), screen.Clean(part))
 		if !yes {
@@ -321,44 +333,7 @@ func (a *app) restoreCatalog(ctx context.Context, file io.ReadSeeker, name strin
 		fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(name)+" is the catalog of a group below headquarters. It has no policies and no rollouts, and only the\n"+
 			"releases of that group. Apply your policies again before anyone pushes an image, and repeat the promotions for the other groups.")
 	}
-	if _, err := file.Seek(0, io.SeekStart); err != nil {
-		return err
-	}
-	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
-		r, err := upload(ctx, c, file)
-		if err != nil {
-			return err
-		}
-		if saved.Access() != nil {
-			fmt.Fprintln(a.stderr, "Roles are now as they were saved. To see which later decisions you must repeat, run: fanoutctl catalog restore --help")
-		}
-		return a.print(view.RestoredOf(r))
-	})
-}
-
-func upload(ctx context.Context, c *client.Client, r io.Reader) (*adminv1.RestoreCatalogResponse, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := c.RestoreCatalog(ctx)
-	if err != nil {
-		return nil, err
-	}
-	buf := make([]byte, catalogPart)
-	for {
-		n, err := io.ReadFull(r, buf)
-		if n > 0 {
-			if err := stream.Send(&adminv1.RestoreCatalogRequest{Data: buf[:n]}); err != nil {
-				break // the response has the reason
-			}
-		}
-		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			break
-		}
-		if err != nil {
-			return nil, err
-		}
-	}
-	return stream.CloseAndRecv()
+	return nil
 }
 
 // partOnly describes which part of the catalog was saved, or returns "" if it is complete.

@@ -82,9 +82,9 @@ func (a *app) commands() []commandGroup {
 			a.bugReportCommand(),
 		}},
 		{"Administration Commands:", []*cobra.Command{
-			a.initCommand(), a.memberCommand(), a.groupCommand(), a.backupCommand(), a.catalogCommand(), a.epochCommand(),
-			a.accessCommand(), a.auditCommand(), a.tokenCommand(), a.caCommand(), a.trustCommand(), a.harborCommand(), a.seedCommand(),
-			a.mirrorCommand(), a.clockCommand(), a.budgetCommand(),
+			a.initCommand(), a.memberCommand(), a.groupCommand(), a.backupCommand(), a.restoreCommand(), a.catalogCommand(),
+			a.epochCommand(), a.accessCommand(), a.auditCommand(), a.tokenCommand(), a.caCommand(), a.trustCommand(), a.harborCommand(),
+			a.seedCommand(), a.mirrorCommand(), a.clockCommand(), a.budgetCommand(),
 		}},
 	}
 }

@@ -27,6 +27,11 @@ func Create(path string, data []byte, mode os.FileMode) error {
 	return write(path, data, mode, time.Time{}, os.Link)
 }
 
+// CreateAsOf is Create for a file that was changed at an earlier time.
+func CreateAsOf(path string, data []byte, mode os.FileMode, changed time.Time) error {
+	return write(path, data, mode, changed, os.Link)
+}
+
 // CreateBeside writes a new file, and never replaces another one: if the name is taken, it adds -2, -3 and so on. Nothing is
 // written if one of these files has the data already, apart from space around it. It returns the name.
 func CreateBeside(path string, data []byte, mode os.FileMode) (string, error) {

@@ -1,4 +1,5 @@
-// Package backup writes the archive from which headquarters is restored on a new machine, and notes when that was done.
+// Package backup writes and reads the archive from which headquarters is restored on a new machine, and notes when one
+// was made. It is a tar archive with the configuration first, then the files that it names, and the catalog last.
 package backup
 
 import (
@@ -66,15 +67,18 @@ func List(file string, lookup func(string) (string, bool)) (*Contents, error) {
 			c.Files = append(c.Files, name)
 		}
 	}
-	c.Catalog = filepath.Join(filepath.Dir(c.Files[0]), catalogFile)
+	c.Catalog = catalogBeside(c.Files[0])
 	return c, nil
 }
 
+// catalogBeside returns the path of the catalog in the archive of a configuration.
+func catalogBeside(config string) string { return filepath.Join(filepath.Dir(config), catalogFile) }
+
 // Write writes the files, and the catalog in the file saved, as a tar archive that is unpacked in the root directory.
-func (c *Contents) Write(w io.Writer, saved string) error {
+func (c *Contents) Write(w io.Writer, saved *os.File) error {
 	archive := tar.NewWriter(w)
 	for _, name := range c.Files {
-		if err := add(archive, name, name); err != nil {
+		if err := addFile(archive, name); err != nil {
 			return fmt.Errorf("saving a file that the configuration names: %w", err)
 		}
 	}
@@ -84,13 +88,18 @@ func (c *Contents) Write(w io.Writer, saved string) error {
 	return archive.Close()
 }
 
-// add adds a file with its mode, its owner and its exact time, which decides which of two authorities is newer.
-func add(archive *tar.Writer, file, as string) error {
-	f, err := os.Open(file)
+// addFile adds a file under its own name. Of a symbolic link, such as a secret in a pod, it adds the target's content.
+func addFile(archive *tar.Writer, name string) error {
+	f, err := os.Open(name)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
+	return add(archive, f, name)
+}
+
+// add adds a file with its mode, its owner and its exact time, which decides which of two authorities is newer.
+func add(archive *tar.Writer, f *os.File, as string) error {
 	info, err := f.Stat()
 	if err != nil {
 		return err
@@ -103,7 +112,7 @@ func add(archive *tar.Writer, file, as string) error {
 	if err := archive.WriteHeader(header); err != nil {
 		return err
 	}
-	_, err = io.Copy(archive, f)
+	_, err = io.Copy(archive, io.NewSectionReader(f, 0, header.Size))
 	return err
 }
 

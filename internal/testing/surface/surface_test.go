@@ -32,6 +32,7 @@ var documents = map[string]any{
 	"ca rotate":                         view.RotatedAuthority{},
 	"catalog restore, catalog adopt":    view.RestoredCatalog{},
 	"bug-report":                        view.BugReport{},
+	"restore":                           view.RestoredFiles{},
 	"catalog save":                      view.SavedCatalog{},
 	"config contexts":                   view.Contexts{},
 	"conflicts":                         view.Conflicts{},

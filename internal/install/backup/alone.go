@@ -1,0 +1,68 @@
+package backup
+
+import (
+	"bytes"
+	"errors"
+	"regexp"
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/fanout-io/fanout/internal/files/textfile"
+)
+
+// An agent expands ${NAME} before it parses its file, so the file itself need not be valid YAML. While it is edited,
+// each variable is a plain word.
+var (
+	variable = regexp.MustCompile(`\$\{(\w+)\}`)
+	standIn  = regexp.MustCompile(`fanout-variable-(\w+)-`)
+)
+
+// StartAlone changes the configuration so that its agent can found a new headquarters: it does not wait for the other
+// members, and publishes nothing before the catalog is restored. It returns a sentence for each change. A file that needs
+// none stays exactly as it is.
+func (a *Archive) StartAlone() (changes []string, err error) {
+	text, flaw := textfile.Decode(a.Config.Data)
+	if flaw != nil {
+		return nil, errors.New(flaw.Text)
+	}
+	var doc yaml.Node
+	if err := yaml.Unmarshal(variable.ReplaceAll(text, []byte("fanout-variable-${1}-")), &doc); err != nil {
+		return nil, err
+	}
+	if len(doc.Content) == 0 {
+		return nil, errors.New("it is empty")
+	}
+	top := doc.Content[0]
+	raft := valueOf(top, "raft")
+	if members := valueOf(raft, "members"); len(members.Content) > 2 { // a key and a value for each
+		at := slices.Index(raft.Content, members)
+		raft.Content = slices.Delete(raft.Content, at-1, at+1) // the default is the site itself
+		changes = append(changes, "raft.members was removed, so that the agent starts alone. The other members can join again.")
+	}
+	if existing := valueOf(valueOf(top, "publish"), "existing"); existing.Value != "" && existing.Value != "ignore" {
+		existing.SetString("ignore")
+		changes = append(changes, "publish.existing was set to ignore, so that nothing is published before the catalog is restored.")
+	}
+	if len(changes) == 0 {
+		return nil, nil
+	}
+	var out bytes.Buffer
+	encoder := yaml.NewEncoder(&out)
+	encoder.SetIndent(2)
+	if err := errors.Join(encoder.Encode(&doc), encoder.Close()); err != nil {
+		return nil, err
+	}
+	a.Config.Data = standIn.ReplaceAll(out.Bytes(), []byte("$${${1}}"))
+	return changes, nil
+}
+
+// valueOf returns the value of a key in a mapping, or an empty node.
+func valueOf(mapping *yaml.Node, key string) *yaml.Node {
+	for i := 0; i+1 < len(mapping.Content); i += 2 {
+		if mapping.Content[i].Value == key {
+			return mapping.Content[i+1]
+		}
+	}
+	return &yaml.Node{}
+}

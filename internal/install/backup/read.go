@@ -1,0 +1,144 @@
+package backup
+
+import (
+	"archive/tar"
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path/filepath"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/files"
+)
+
+const (
+	// tarBlock is the unit of a tar archive. Two empty blocks end it.
+	tarBlock = 512
+	// tarMagic is at tarMagicAt in the first block.
+	tarMagic, tarMagicAt = "ustar\x0000", 257
+	// maxFileBytes limits all files of an archive together, apart from the catalog, since they are kept in memory.
+	maxFileBytes = 4 * files.MaxBundle
+)
+
+var (
+	// ErrNoBackup is the error for a file that Contents.Write has not written.
+	ErrNoBackup = errors.New(`it is not a file from "fanoutctl backup"`)
+	// ErrTruncated is the error for a backup of which the end is missing.
+	ErrTruncated = errors.New("the backup ends early")
+)
+
+// File is one file of a backup.
+type File struct {
+	// Path is absolute.
+	Path     string
+	Data     []byte
+	Mode     fs.FileMode
+	Modified time.Time
+
+	owner owner
+}
+
+// Archive is a backup that is being read.
+type Archive struct {
+	// Config is the configuration of the agent, and Files are those that it names.
+	Config File
+	Files  []File
+	// Catalog reads the saved catalog. It returns io.EOF only if the archive is complete.
+	Catalog io.Reader
+}
+
+// Read reads a backup up to its catalog, which comes last.
+func Read(r io.Reader) (*Archive, error) {
+	buffered := bufio.NewReader(r)
+	switch is, err := isArchive(buffered); {
+	case err != nil:
+		return nil, err
+	case !is:
+		return nil, ErrNoBackup
+	}
+	entries := tar.NewReader(buffered)
+	var all []File
+	for room := int64(maxFileBytes); ; {
+		header, err := entries.Next()
+		if err != nil {
+			return nil, readError(err)
+		}
+		if !filepath.IsLocal(header.Name) {
+			return nil, fmt.Errorf("%w: it has the path %q", ErrNoBackup, header.Name)
+		}
+		path := filepath.Join("/", header.Name)
+		if len(all) > 0 && path == catalogBeside(all[0].Path) {
+			return &Archive{Config: all[0], Files: all[1:], Catalog: &lastEntry{entry: entries, rest: buffered, size: header.Size}}, nil
+		}
+		if header.Typeflag != tar.TypeReg { // a configuration may name /dev/null
+			continue
+		}
+		if room -= header.Size + tarBlock; room < 0 {
+			return nil, fmt.Errorf("%w: its files have more than %d MiB", ErrNoBackup, maxFileBytes>>20)
+		}
+		data, err := io.ReadAll(entries)
+		if err != nil {
+			return nil, readError(err)
+		}
+		all = append(all, File{Path: path, Data: data, Mode: header.FileInfo().Mode().Perm(), Modified: header.ModTime,
+			owner: owner{user: header.Uname, group: header.Gname, uid: header.Uid, gid: header.Gid}})
+	}
+}
+
+// CatalogIn returns the catalog in a backup. Anything else is returned as it is, since it may be a saved catalog.
+func CatalogIn(r io.Reader) (io.Reader, error) {
+	buffered := bufio.NewReader(r)
+	if is, err := isArchive(buffered); !is {
+		return buffered, err
+	}
+	archive, err := Read(buffered)
+	if err != nil {
+		return nil, err
+	}
+	return archive.Catalog, nil
+}
+
+// isArchive reports whether a stream begins like a tar archive. It consumes nothing.
+func isArchive(r *bufio.Reader) (bool, error) {
+	start, err := r.Peek(tarMagicAt + len(tarMagic))
+	if errors.Is(err, io.EOF) {
+		return false, nil
+	}
+	return err == nil && bytes.HasSuffix(start, []byte(tarMagic)), err
+}
+
+// readError explains an error in a place where the archive must continue.
+func readError(err error) error {
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return ErrTruncated
+	}
+	return err
+}
+
+// lastEntry reads the last entry of an archive, and then checks the archive's end. Package tar does not require one.
+type lastEntry struct {
+	entry, rest io.Reader
+	size        int64
+	end         error // what all further reads return
+}
+
+func (l *lastEntry) Read(p []byte) (n int, err error) {
+	if l.end != nil {
+		return 0, l.end
+	}
+	n, err = l.entry.Read(p)
+	switch {
+	case errors.Is(err, io.EOF):
+		l.end = io.EOF
+		padding := (tarBlock - l.size%tarBlock) % tarBlock
+		if _, err := io.CopyN(io.Discard, l.rest, padding+2*tarBlock); err != nil {
+			l.end = readError(err)
+		}
+	case err != nil:
+		l.end = readError(err)
+	}
+	return n, l.end
+}

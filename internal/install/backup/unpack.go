@@ -1,0 +1,106 @@
+package backup
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+)
+
+// Plan says what happens to each file of a backup on this machine. It leaves out those that are there already.
+type Plan struct {
+	// Missing are the files to write. The configuration comes last, because an agent may start as soon as it exists.
+	Missing []File
+	// Outside are missing, too, but are not below the directories that may be written.
+	Outside []string
+	// Conflicts have other content in the directory of the configuration. They would mix the keys of two sites.
+	Conflicts []string
+	// Kept have other content elsewhere, like a mounted password or the CAs of the system.
+	Kept []string
+}
+
+// Plan compares the files with those of this machine. dirs are the absolute directories below which it may write.
+func (a *Archive) Plan(dirs []string) (*Plan, error) {
+	p := &Plan{}
+	for _, f := range slices.Concat(a.Files, []File{a.Config}) {
+		there, err := files.ReadFileUpTo(f.Path, files.MaxBundle)
+		missing := errors.Is(err, fs.ErrNotExist)
+		allowed := slices.ContainsFunc(dirs, func(dir string) bool { return isBelow(f.Path, dir) })
+		switch {
+		case missing && allowed:
+			p.Missing = append(p.Missing, f)
+		case missing:
+			p.Outside = append(p.Outside, f.Path)
+		case err != nil:
+			return nil, err
+		case bytes.Equal(there, f.Data): // an earlier attempt has written it
+		case isBelow(f.Path, filepath.Dir(a.Config.Path)):
+			p.Conflicts = append(p.Conflicts, f.Path)
+		default:
+			p.Kept = append(p.Kept, f.Path)
+		}
+	}
+	return p, nil
+}
+
+func isBelow(path, dir string) bool {
+	rel, err := filepath.Rel(dir, path)
+	return err == nil && rel != "." && filepath.IsLocal(rel)
+}
+
+// Create writes the file with its mode and its time. It never replaces one. If root calls it, the file and the
+// directories that it creates belong to the file's former owner.
+func (f File) Create() error {
+	if err := f.owner.makeDir(filepath.Dir(f.Path)); err != nil {
+		return err
+	}
+	if err := atomicfile.CreateAsOf(f.Path, f.Data, f.Mode, f.Modified); err != nil {
+		return err
+	}
+	return f.owner.give(f.Path)
+}
+
+// owner is the account to which a file belonged.
+type owner struct {
+	user, group string
+	uid, gid    int
+}
+
+// makeDir creates a directory and those above it. Everybody may enter them, since each file has its own mode and owner.
+func (o owner) makeDir(dir string) error {
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := o.makeDir(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	return o.give(dir)
+}
+
+// give changes the owner of a file, if this is root. Names count before numbers, which differ between machines.
+func (o owner) give(path string) error {
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	if u, err := user.Lookup(o.user); err == nil {
+		o.uid, _ = strconv.Atoi(u.Uid) // a number on every system that has root
+	}
+	if g, err := user.LookupGroup(o.group); err == nil {
+		o.gid, _ = strconv.Atoi(g.Gid)
+	}
+	if err := os.Lchown(path, o.uid, o.gid); err != nil {
+		return fmt.Errorf("giving a file to its former owner: %w", err)
+	}
+	return nil
+}

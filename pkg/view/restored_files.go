@@ -1,0 +1,39 @@
+package view
+
+import "strings"
+
+// RestoredFiles is the document of `restore`.
+type RestoredFiles struct {
+	SchemaVersion int `json:"schemaVersion"`
+	// Config is the path of the configuration.
+	Config string `json:"config"`
+	// Written are the files that were missing.
+	Written []string `json:"written"`
+	// Kept are the files that exist with other content than in the backup.
+	Kept []string `json:"kept,omitempty"`
+	// Changes say how the configuration differs from that in the backup.
+	Changes []string `json:"changes,omitempty"`
+	// Start is the command that starts the agent, and Next the one that restores the catalog after that.
+	Start string `json:"start"`
+	Next  string `json:"next"`
+}
+
+// Text returns what was done, and the next steps.
+func (r RestoredFiles) Text(Style) string {
+	var b strings.Builder
+	if len(r.Written) == 0 {
+		b.WriteString("no file of the backup is missing\n")
+	}
+	for _, file := range r.Written {
+		b.WriteString("restored " + Clean(file) + "\n")
+	}
+	for _, file := range r.Kept {
+		b.WriteString("kept " + Clean(file) + ", which differs from the backup\n")
+	}
+	for _, change := range r.Changes {
+		b.WriteString(Clean(change) + "\n")
+	}
+	b.WriteString("\nLet nobody push until the catalog is restored. Start the agent, unless its pod does that:\n  " + Clean(r.Start) +
+		"\nThen restore the catalog from the same backup:\n  " + Clean(r.Next) + "\n")
+	return b.String()
+}
