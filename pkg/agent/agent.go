@@ -204,7 +204,7 @@ func New(cfg *config.Config, opts Options) (_ *Agent, err error) {
 	if a.Identity, err = setup.LoadIdentity(a.env, cfg, false, a.Logger); err != nil {
 		return nil, err
 	}
-	a.embedded = &hostedRegistry{config: cfg, env: a.env, identity: a.Identity, logger: a.Logger, agent: func() *Agent { return a }}
+	a.embedded = newHostedRegistry(cfg, opts, a.Identity, a.Logger, func() *Agent { return a })
 	if err := a.open(""); err != nil {
 		return nil, err
 	}

@@ -5,8 +5,10 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"io"
 	"log/slog"
 	"math"
+	"net/http"
 	"os"
 	"path/filepath"
 	"sync"
@@ -46,11 +48,22 @@ type hostedRegistry struct {
 	logger   *slog.Logger
 	agent    func() *Agent // returns nil while none runs
 
+	readiness *registryReadiness               // nil unless the site has an embedded registry
 	lastRoles atomic.Pointer[catalogv1.Access] // nil: they were never known
 
 	mu       sync.Mutex
 	registry *registry.Embedded
 	access   setup.RegistryAccess
+}
+
+func newHostedRegistry(
+	cfg *config.Config, opts Options, id *identity.Source, logger *slog.Logger, agent func() *Agent,
+) *hostedRegistry {
+	e := &hostedRegistry{config: cfg, env: opts.Env.OrReal(), identity: id, logger: logger, agent: agent}
+	if cfg.Registry.Type == "embedded" {
+		e.readiness = newRegistryReadiness(cfg, opts.Version)
+	}
+	return e
 }
 
 // open creates the registry, unless it exists.
@@ -128,6 +141,32 @@ func (e *hostedRegistry) connect(c *registry.EmbeddedConfig) {
 			}
 		}
 	}
+}
+
+// withReadiness answers /readyz?for=registry, and passes other requests on. Without an embedded registry it passes all of
+// them on, so the answer is that of /readyz, as it is from an older agent.
+func (e *hostedRegistry) withReadiness(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if e.readiness == nil || r.URL.Path != "/readyz" || r.URL.Query().Get("for") != "registry" {
+			next.ServeHTTP(w, r)
+			return
+		}
+		err := e.readiness.check()
+		if !e.isOpen() {
+			err = errors.New("the registry has not started yet")
+		}
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		_, _ = io.WriteString(w, "OK\n")
+	})
+}
+
+func (e *hostedRegistry) isOpen() bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.registry != nil
 }
 
 // disk returns the site's disk for the time in which no agent runs.

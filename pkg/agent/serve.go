@@ -99,10 +99,9 @@ func listenSocket(e *env.Env, f config.Fabric) (net.Listener, error) {
 func (a *Agent) routes() map[string]http.Handler {
 	routes := map[string]http.Handler{
 		"GET /healthz": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			_,
-				_ = io.WriteString(w, "ok\n")
+			_, _ = io.WriteString(w, "ok\n")
 		}),
-		"GET /readyz":              http.HandlerFunc(a.ready),
+		"GET /readyz":              a.embedded.withReadiness(http.HandlerFunc(a.ready)),
 		"GET /metrics":             promhttp.HandlerFor(a.Metrics, promhttp.HandlerOpts{}),
 		"POST /hooks/harbor":       a.webhookHandler(registry.ParseHarbor),
 		"POST /hooks/distribution": a.webhookHandler(registry.ParseDistribution),

@@ -73,7 +73,7 @@ func NewSupervisor(cfg *config.Config, opts Options) (s *Supervisor, err error) 
 	if why := certificateProblem(opts.Env, s.identity); why != "" {
 		s.logger.Warn("the certificate is not valid now", "reason", why)
 	}
-	s.embedded = &hostedRegistry{config: cfg, env: opts.Env, identity: s.identity, logger: s.logger, agent: s.Agent}
+	s.embedded = newHostedRegistry(cfg, opts, s.identity, s.logger, s.Agent)
 	return s, nil
 }
 
@@ -230,7 +230,8 @@ func (s *Supervisor) startStandby(cfg *config.Config) (stop func(), err error) {
 	if err != nil {
 		s.logger.Debug("the socket can't be opened", "error", err)
 	}
-	return (&standby.Server{Config: cfg, Problem: s.problem.Load}).Start(web, socket), nil
+	server := &standby.Server{Config: cfg, Problem: s.problem.Load}
+	return server.Start(web, socket, s.embedded.withReadiness(server)), nil
 }
 
 // parents is standby.Reporter.Parents.

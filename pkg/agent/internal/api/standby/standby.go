@@ -60,10 +60,11 @@ func (s *Server) reason() string {
 	return fmt.Sprintf("%s (%s); %s", t.GetSummary(), t.GetError(), t.GetMend())
 }
 
-// Start serves until stop is called. socket may be nil, since a disk that can't be written has none.
-func (s *Server) Start(web, socket net.Listener) (stop func()) {
+// Start serves until stop is called. handler answers at web, and falls back to s. socket may be nil, since a disk that
+// can't be written has none.
+func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop func()) {
 	var serving sync.WaitGroup
-	pages := &http.Server{Handler: guard.OnlyHosts(s.Config.HTTP, s), ReadTimeout: 10 * time.Second,
+	pages := &http.Server{Handler: guard.OnlyHosts(s.Config.HTTP, handler), ReadTimeout: 10 * time.Second,
 		ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)}
 	serving.Go(func() { _ = pages.Serve(web) })
 	refuse := func() error {

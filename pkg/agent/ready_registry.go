@@ -1,0 +1,160 @@
+package agent
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+const (
+	// caughtUpFile in registry.data names the version and the configuration with which the registry last caught up.
+	caughtUpFile = "caught-up"
+	// rejoinTime is how long after its start an agent may look for its group, before its registry is offered without one.
+	// It keeps a restart of all members, one after another, from losing the majority.
+	rejoinTime = 30 * time.Second
+	// compareEvery is the time between two comparisons with the other members.
+	compareEvery = 3 * time.Second
+)
+
+// registryReadiness decides whether a load balancer should send clients to the embedded registry: /readyz?for=registry.
+//
+// The only member of a group is always ready. One of several is ready once it has rejoined its group and caught up with
+// the other members, and then for as long as its process runs. Kubernetes restarts the next pod when this one is ready.
+//
+// If it can't rejoin, it is still ready if it had caught up before with the same version and configuration. So the last
+// member serves after a power cut, but an empty one does not, and an update that breaks a member stops at that member.
+type registryReadiness struct {
+	alone   bool
+	file    string
+	stamp   string // of this version and configuration
+	started time.Time
+
+	worked   bool                   // the file had this stamp at the start
+	caughtUp atomic.Bool            // since the start
+	ahead    atomic.Pointer[string] // a member that was ahead at the last comparison; nil: there was no answer
+}
+
+func newRegistryReadiness(cfg *config.Config, version string) *registryReadiness {
+	settings, _ := json.Marshal(cfg) // it has only plain values
+	r := &registryReadiness{
+		alone:   len(cfg.Raft.Members) <= 1,
+		file:    filepath.Join(cfg.Registry.Data, caughtUpFile),
+		stamp:   fmt.Sprintf("%s %x\n", version, sha256.Sum256(settings)),
+		started: time.Now(),
+	}
+	stored, _ := os.ReadFile(r.file)
+	r.worked = string(stored) == r.stamp
+	return r
+}
+
+// check returns why clients should use another member, or nil.
+func (r *registryReadiness) check() error {
+	switch ahead := r.ahead.Load(); {
+	case r.alone || r.caughtUp.Load():
+		return nil
+	case ahead != nil:
+		return fmt.Errorf("the registry has not caught up with that of %s yet", *ahead)
+	case !r.worked:
+		return errors.New("the agent has not yet worked in its group with this version and configuration")
+	case time.Since(r.started) < rejoinTime:
+		return errors.New("the agent has just started, and has not rejoined its group yet")
+	}
+	return nil
+}
+
+// awaitCatchUp compares the site with the other members until it has caught up with them, or ctx ends.
+func (a *Agent) awaitCatchUp(ctx context.Context) {
+	r := a.embedded.readiness
+	defer r.ahead.Store(nil)
+	for !r.caughtUp.Load() && wait.Sleep(ctx, compareEvery) {
+		ahead, known := a.compareWithMembers(ctx)
+		switch {
+		case !known:
+			r.ahead.Store(nil)
+		case ahead != "":
+			r.ahead.Store(&ahead)
+		default:
+			if err := atomicfile.Replace(r.file, []byte(r.stamp), 0o600); err != nil {
+				a.Logger.Warn("after a restart, the registry will be ready only with a majority of its group", "error", err)
+			}
+			r.caughtUp.Store(true)
+		}
+	}
+}
+
+// compareWithMembers asks the leader for a member that has more images than this site. Nothing is known until the site
+// has its vote, and has compared its registry with the catalog.
+func (a *Agent) compareWithMembers(ctx context.Context) (ahead string, known bool) {
+	checks := a.checks()
+	delete(checks, "certificate") // a member that has a leader does not need it
+	if !isReady(checks) || !a.Node.CaughtUp() {
+		return "", false
+	}
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	tree, err := a.treeAtLeader(ctx)
+	if err != nil || len(tree.GetGroups()) == 0 {
+		return "", false
+	}
+	return memberAhead(tree.GetGroups()[0].GetMembers(), a.Config.Site)
+}
+
+// treeAtLeader returns the tree that begins with this site's group. Only the leader has the reports of all members.
+func (a *Agent) treeAtLeader(ctx context.Context) (*adminv1.TreeResponse, error) {
+	leader, err := a.router.Root(ctx, route.Call{})
+	if err != nil {
+		return nil, err
+	}
+	if leader == nil {
+		return a.overview.Tree(a.Config.Group), nil
+	}
+	stream, err := leader.Tree(peers.OnBehalf(ctx, access.Local), &adminv1.TreeRequest{Group: a.Config.Group})
+	if err != nil {
+		return nil, err
+	}
+	return stream.Recv()
+}
+
+// memberAhead returns a member whose registry is further than that of a site, or "". The order is strict, so one
+// member always has nobody ahead of it.
+func memberAhead(members []*adminv1.TreeMember, site string) (ahead string, known bool) {
+	var own *adminv1.TreeMember
+	var others []*adminv1.TreeMember
+	for _, m := range members {
+		switch states.Site(m.GetState()) {
+		case states.Witness, states.SiteUnknown, states.Unreachable:
+			continue
+		}
+		if m.GetSite() == site {
+			own = m
+		} else {
+			others = append(others, m)
+		}
+	}
+	if own == nil {
+		return "", false
+	}
+	for _, m := range others {
+		lacksFewer := m.GetRevision() == own.GetRevision() && m.GetPending() < own.GetPending()
+		if m.GetRevision() > own.GetRevision() || lacksFewer {
+			return m.GetSite(), true
+		}
+	}
+	return "", true
+}
