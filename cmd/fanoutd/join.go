@@ -123,7 +123,7 @@ func (n *newcomer) run(cmd *cobra.Command, addresses []string) (err error) {
 		_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s joined %s. Start its agent, as the user who owns these files:\n  %s\n", s.Name, s.Group, start)
 		return err
 	}
-	return runAgent(cmd.Context(), n.stderr, file, n.level)
+	return runAgent(cmd.Context(), n.stderr, configFile(file), n.level)
 }
 
 // enroll gets the certificate and writes the configuration, unless the site has them. It returns the path of the

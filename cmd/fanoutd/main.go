@@ -76,7 +76,7 @@ func command(stderr io.Writer) *cobra.Command {
 			case ready:
 				return checkReady(cmd, file)
 			}
-			return runAgent(cmd.Context(), stderr, file, level)
+			return runAgent(cmd.Context(), stderr, configFile(file), level)
 		},
 	}
 	cmd.Flags().StringVar(&file, "config", "", "configuration file (required)")
@@ -84,7 +84,7 @@ func command(stderr io.Writer) *cobra.Command {
 	cmd.Flags().BoolVar(&ready, "ready", false, "ask the running agent whether it is ready, and exit")
 	cmd.Flags().StringVar(&level, "log-level", "info", "log level: debug, info, warn or error")
 	_ = cmd.MarkFlagRequired("config")
-	cmd.AddCommand(joinCommand(stderr))
+	cmd.AddCommand(joinCommand(stderr), podCommand(stderr))
 	cmd.CompletionOptions.DisableDefaultCmd = true
 	return cmd
 }
@@ -116,9 +116,15 @@ func checkConfig(cmd *cobra.Command, file, level string) error {
 	return err
 }
 
+// configuration is where the agent's configuration comes from. String returns the path of its file.
+type configuration interface {
+	Load() (*config.Config, error)
+	fmt.Stringer
+}
+
 // runAgent runs the agent until ctx ends.
-func runAgent(ctx context.Context, stderr io.Writer, file, level string) error {
-	cfg, err := load(file, nil)
+func runAgent(ctx context.Context, stderr io.Writer, source configuration, level string) error {
+	cfg, err := source.Load()
 	if err != nil {
 		return err
 	}
@@ -140,7 +146,7 @@ func runAgent(ctx context.Context, stderr io.Writer, file, level string) error {
 	defer tracer.Close()
 	service := findSystemd(logger, "site "+cfg.Site+" of group "+cfg.Group)
 	a, err := agent.NewSupervisor(cfg, agent.Options{
-		Version: version, Logger: logger, Tracer: tracer, Configuration: configFile(file), ProfileCPU: true,
+		Version: version, Logger: logger, Tracer: tracer, Configuration: source, ProfileCPU: true,
 	})
 	if err != nil {
 		return service.explain(err)
@@ -150,7 +156,7 @@ func runAgent(ctx context.Context, stderr io.Writer, file, level string) error {
 	defer signal.Stop(hup)
 	go reloadOn(ctx, hup, func() {
 		service.reload(func() error {
-			cfg, err := load(file, nil)
+			cfg, err := source.Load()
 			if err != nil {
 				return err
 			}

@@ -45,6 +45,8 @@ type Enrollment struct {
 	// Found is called with each thing on this machine that changes the usual configuration, such as a port that is
 	// taken; it may be nil.
 	Found func(string)
+	// Again lets a site join although it has a configuration. The file is replaced, and the site keeps its key.
+	Again bool
 }
 
 // ParseFlags sets Token and Authorities from the line that 'fanoutctl token create' printed.
@@ -63,16 +65,18 @@ func (e *Enrollment) ParseFlags(token string, authorities []string) (err error) 
 }
 
 // Enroll gets a certificate for a new site and writes its configuration, whose path it returns. The private key
-// never leaves the machine. After an interruption it continues where it was. It overwrites no file, and does
-// nothing if the site has its configuration already.
+// never leaves the machine. After an interruption it continues where it was. Unless Again is set, it
+// overwrites no file, and does nothing if the site has its configuration already.
 func (e *Enrollment) Enroll(ctx context.Context) (file string, err error) {
 	s := &e.Site
 	if s.Dir, err = filepath.Abs(s.Dir); err != nil {
 		return "", err
 	}
 	file = filepath.Join(s.Dir, ConfigFile)
-	if done, err := e.joined(file); done || err != nil {
-		return file, err
+	if !e.Again {
+		if done, err := e.joined(file); done || err != nil {
+			return file, err
+		}
 	}
 	if err := s.checkHosts(); err != nil {
 		return "", err
@@ -248,6 +252,9 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 	}
 	if err := cert.write(s.Dir); err != nil {
 		return err
+	}
+	if e.Again {
+		return atomicfile.Replace(file, text, 0o600)
 	}
 	return atomicfile.Create(file, text, 0o600)
 }

@@ -1,0 +1,148 @@
+package pod
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"reflect"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/join"
+)
+
+const (
+	// spentFile in Dir has the ID of the token with which the site has joined, or which was refused afterwards.
+	spentFile = "spent-token"
+	// lookEvery is the time between two looks at the volume and at the chart's files.
+	lookEvery = 2 * time.Second
+	// attemptTime bounds one attempt to join. The next one uses the values that the chart has by then.
+	attemptTime = 30 * time.Second
+	// refusedPause is the wait before headquarters is asked again with a token that it has refused.
+	refusedPause = time.Minute
+)
+
+// Joiner makes a site of a pod.
+type Joiner struct {
+	*Pod
+	Dial   join.Dialer
+	Logger *slog.Logger
+}
+
+// Run returns nil when the pod is a site. Until then it logs what it waits for.
+func (j *Joiner) Run(ctx context.Context) error {
+	release, err := j.Release()
+	if err != nil {
+		return err
+	}
+	if j.isSite() {
+		j.joinAgain(ctx, release)
+		return ctx.Err()
+	}
+	var (
+		tried   *Release
+		retryAt time.Time
+		said    string
+	)
+	for !j.isSite() {
+		if !reflect.DeepEqual(release, tried) || time.Now().After(retryAt) {
+			err := j.join(ctx, release)
+			if err == nil {
+				return nil
+			}
+			tried, retryAt = release, time.Now()
+			if !errors.Is(err, join.ErrNoAnswer) {
+				retryAt = retryAt.Add(refusedPause)
+			}
+			if err.Error() != said && ctx.Err() == nil {
+				said = err.Error()
+				j.Logger.Warn("this pod is not a site yet, and waits", "reason", said, "to_do", j.advice(release, err))
+			}
+		}
+		if err := wait.For(ctx, lookEvery); err != nil {
+			return err
+		}
+		if release, err = j.Release(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// isSite reports whether the volume has the site's files. If that can't be seen, Load reports why.
+func (j *Joiner) isSite() bool {
+	_, err := os.Stat(j.String())
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+var errNoToken = errors.New("its volume is empty, and the release has no token for it")
+
+// join makes one attempt to join with the pod's token.
+func (j *Joiner) join(ctx context.Context, r *Release) error {
+	if r.Tokens[j.Name] == "" {
+		return errNoToken
+	}
+	e := &join.Enrollment{
+		Site:      join.Site{Dir: j.Dir, Group: r.Group, Name: j.Name, Host: j.Host(r), RegistryHosts: r.RegistryHosts},
+		Addresses: r.Addresses, Dial: j.Dial, Again: true,
+	}
+	if err := e.ParseFlags(r.Tokens[j.Name], r.Authorities); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, attemptTime)
+	defer cancel()
+	if _, err := e.Enroll(ctx); err != nil {
+		return err
+	}
+	j.Logger.Info("this pod has joined", "site", j.Name, "group", r.Group)
+	j.spend(r)
+	return nil
+}
+
+// joinAgain gives a site a new certificate if the release has a new token for it. That is how a site returns after a
+// revocation, or gets other hosts. It makes only one attempt, since the site's registry must serve in any case.
+func (j *Joiner) joinAgain(ctx context.Context, r *Release) {
+	spent, _ := os.ReadFile(filepath.Join(j.Dir, spentFile))
+	if r.Tokens[j.Name] == "" || string(spent) == j.tokenID(r) {
+		return
+	}
+	err := j.join(ctx, r)
+	if err == nil {
+		return
+	}
+	j.Logger.Warn("the pod's new token was not used, so the site keeps its certificate", "reason", err)
+	if !errors.Is(err, join.ErrNoAnswer) {
+		j.spend(r)
+	}
+}
+
+// spend notes that the pod's token is of no more use. If the note is lost, the next start asks headquarters once more.
+func (j *Joiner) spend(r *Release) {
+	if err := atomicfile.Replace(filepath.Join(j.Dir, spentFile), []byte(j.tokenID(r)), 0o600); err != nil {
+		j.Logger.Warn("the use of the token was not noted", "error", err)
+	}
+}
+
+func (j *Joiner) tokenID(r *Release) string { return join.TokenID(join.Token(r.Tokens[j.Name]).Key()) }
+
+// advice returns what a person does about an attempt that has failed.
+func (j *Joiner) advice(r *Release, err error) string {
+	switch {
+	case errors.Is(err, join.ErrNoAnswer):
+		return "check that the pod reaches the addresses in the value join.addresses; it tries again by itself"
+	case r.Founds():
+		return fmt.Sprintf("for a new fabric, run 'kubectl exec %s -- fanoutctl init'; for one that has lost its "+
+			"headquarters, restore the backup as docs/backup.md says", j.Name)
+	}
+	return fmt.Sprintf("at headquarters, run 'fanoutctl token create --helm --group %s --site %s', and then here the "+
+		"line that it prints", r.Group, j.Name)
+}
+
+// Founds reports whether the release is a headquarters that no pod has joined, so that init may create a fabric in it.
+func (r *Release) Founds() bool { return grouppath.Parent(r.Group) == "" && len(r.Addresses) == 0 }
