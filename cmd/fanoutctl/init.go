@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
 	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/install/pod"
 	"github.com/fanout-io/fanout/internal/install/service"
 	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
@@ -71,13 +72,18 @@ The embedded registry serves only this machine. With --registry-host it serves t
 anybody there can pull, and you get a password with which you push.
 
 All other sites join with "fanoutctl token create". An existing configuration is never overwritten. Move
-trust/root.key to a safe place; it is only needed to replace the signing key.`,
+trust/root.key to a safe place; it is only needed to replace the signing key.
+
+In a pod of the Helm chart, the chart's values describe the site: see docs/kubernetes.md.`,
 		Example: `  fanoutctl init
   fanoutctl init --site hq-a --registry-host hq.example.com
   fanoutctl init --site hq-a --registry https://harbor.example.com --registry-username 'robot$fanout' \
     --registry-password-file /etc/fanout/registry-password`,
 		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if own := pod.Find(a.env); own != nil {
+				return a.createFirstPod(cmd.Context(), s, own, cmd.Flags())
+			}
 			if settings != "" {
 				if err := s.ReadSettings(settings); err != nil {
 					return err
@@ -162,10 +168,7 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 	if err := a.adoptFiles(ctx, s); err != nil {
 		return err
 	}
-	if len(s.RegistryHosts) > 0 && !s.Registry.Auth.Enabled() {
-		s.Registry.Auth.Htpasswd = filepath.Join(s.Dir, "htpasswd")
-		s.pushPassword = filepath.Join(filepath.Dir(s.certificate().Cert), "password")
-	}
+	s.addPushLogin()
 	text, err := s.Config()
 	if err != nil {
 		return err
@@ -194,6 +197,14 @@ func (a *app) createFirstSite(ctx context.Context, s *firstSite, given func(flag
 		return err
 	}
 	return a.print(doc)
+}
+
+// addPushLogin plans a password for an embedded registry that serves its network, unless the settings say who may push.
+func (s *firstSite) addPushLogin() {
+	if len(s.RegistryHosts) > 0 && !s.Registry.Auth.Enabled() {
+		s.Registry.Auth.Htpasswd = filepath.Join(s.Dir, "htpasswd")
+		s.pushPassword = filepath.Join(filepath.Dir(s.certificate().Cert), "password")
+	}
 }
 
 // checkFlags checks what is used late, and the user's own file, before anything is asked or written.

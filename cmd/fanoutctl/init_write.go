@@ -52,9 +52,8 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 	if err := s.writeLogin(); err != nil {
 		return err
 	}
-	trusted := filepath.Join(s.Dir, "trust")
-	if _, err := os.Lstat(filepath.Join(trusted, signingKeyFile)); errors.Is(err, fs.ErrNotExist) {
-		if _, err := createKeys(trusted, defaultKeysTTL); err != nil {
+	if _, err := os.Lstat(s.TrustKey); s.TrustKey != "" && errors.Is(err, fs.ErrNotExist) {
+		if _, err := createKeys(filepath.Dir(s.TrustKey), defaultKeysTTL); err != nil {
 			return err
 		}
 	}

@@ -12,24 +12,24 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// pod has the files of a headquarters whose configuration is inside its dataDir. Its password is a mounted secret.
-type pod struct {
+// podFiles has the files of a headquarters whose configuration is inside its dataDir. Its password is a mounted secret.
+type podFiles struct {
 	t            *testing.T
 	data, secret string
 	catalog      []byte
 }
 
-func (p *pod) must(err error) {
+func (p *podFiles) must(err error) {
 	p.t.Helper()
 	if err != nil {
 		p.t.Fatal(err)
 	}
 }
 
-func (p *pod) file(name string) string { return filepath.Join(p.data, "config", name) }
+func (p *podFiles) file(name string) string { return filepath.Join(p.data, "config", name) }
 
-func newPod(t *testing.T) *pod {
-	p := &pod{t: t, data: t.TempDir(), secret: filepath.Join(t.TempDir(), "password"), catalog: written(t)}
+func newPod(t *testing.T) *podFiles {
+	p := &podFiles{t: t, data: t.TempDir(), secret: filepath.Join(t.TempDir(), "password"), catalog: written(t)}
 	p.must(identity.InitCA(p.file("ca"), "example.com"))
 	p.must(identity.Issue(p.file("ca"), identity.ID{Group: "hq", Site: "hq-0"}, identity.IssueOptions{OutDir: p.file("")}))
 	p.must(os.WriteFile(p.secret+".data", []byte("secret"), 0o600))
@@ -51,7 +51,7 @@ publish: {existing: publish}
 }
 
 // exec runs fanoutctl without a directory for temporary files.
-func (p *pod) exec(stdin []byte, args ...string) result {
+func (p *podFiles) exec(stdin []byte, args ...string) result {
 	usual := os.TempDir()
 	p.t.Setenv("TMPDIR", filepath.Join(p.data, "none"))
 	defer p.t.Setenv("TMPDIR", usual)
@@ -61,7 +61,7 @@ func (p *pod) exec(stdin []byte, args ...string) result {
 }
 
 // lose makes a backup, and then empties the volume.
-func (p *pod) lose() []byte {
+func (p *podFiles) lose() []byte {
 	r := p.exec(nil, "backup", "--config", p.file("fanoutd.yaml"), "-o", "json", "-")
 	if r.code != exitOK || !strings.Contains(r.err, "saved 2 records") {
 		p.t.Fatalf("backup: exit %d: %s", r.code, r.err)
@@ -73,7 +73,7 @@ func (p *pod) lose() []byte {
 	return []byte(r.out)
 }
 
-func (p *pod) refuses(r result, text string) {
+func (p *podFiles) refuses(r result, text string) {
 	p.t.Helper()
 	if _, err := os.Stat(p.file("ca")); r.code != exitFailed || !strings.Contains(r.err, text) || err == nil {
 		p.t.Errorf("%+v; want %q, and no files", r, text)

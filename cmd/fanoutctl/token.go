@@ -34,6 +34,7 @@ const registryHostHelp = "name or IP address under which the embedded registry s
 
 func (a *app) tokenCreateCommand() *cobra.Command {
 	var ttl, certTTL days
+	var helm helmLine
 	req := &adminv1.CreateTokenRequest{}
 	cmd := &cobra.Command{
 		Use:   "create (--group GROUP --site SITE | --user USER)",
@@ -46,9 +47,14 @@ A site that lost its disk, or whose certificate was revoked, joins again in the 
 With --registry-host, the site's embedded registry serves its network over HTTPS. Anybody there can pull, and
 nobody can push without a login. A host that another site has is refused.
 
+With --helm, the line is for a Kubernetes cluster, where each pod is a site. With --image it installs a release
+of one pod. Without it, it adds a pod to that release, or lets one join again.
+
 With --user, the line gives a person or a pipeline a certificate. Only an admin of headquarters can create it.
 The access file decides which roles the user has.`,
 		Example: `  fanoutctl token create --group hq/guangdong --site gd-a --registry-host gd.example.com
+  fanoutctl token create --group hq/guangdong/shenzhen --site sz-0 --registry-host sz.example.com \
+    --helm --image hq.example.com:5000/infra/fanout:1
   fanoutctl token create --user carol
   ssh gd-a.example.com "$(fanoutctl token create --group hq/guangdong --site gd-a --ttl 1h)"`,
 		Args:              noArgs,
@@ -67,12 +73,20 @@ The access file decides which roles the user has.`,
 			case certTTL != 0:
 				req.CertificateLifetime = durationpb.New(time.Duration(certTTL))
 			}
+			if err := helm.check(cmd.Flags(), req); err != nil {
+				return err
+			}
 			token := join.NewToken()
 			req.Key = token.Key()
 			if ttl != 0 {
 				req.Valid = durationpb.New(time.Duration(ttl))
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+				if helm.wanted {
+					if err := helm.complete(ctx, c, req); err != nil {
+						return err
+					}
+				}
 				r, err := a.createToken(ctx, c, req)
 				if err != nil {
 					return err
@@ -83,7 +97,11 @@ The access file decides which roles the user has.`,
 					return &advice.Problem{What: "the root of headquarters is too old for --registry-host", Hint: "Upgrade the agents of headquarters."}
 				}
 				a.printWarnings(r.GetWarnings())
-				return a.print(view.NewTokenOf(r, string(token)))
+				doc := view.NewTokenOf(r, string(token))
+				if helm.wanted {
+					doc.Command = helm.command(r, token)
+				}
+				return a.print(doc)
 			})
 		},
 	}
@@ -93,6 +111,7 @@ The access file decides which roles the user has.`,
 	cmd.Flags().StringSliceVar(&req.RegistryHosts, "registry-host", nil, registryHostHelp)
 	cmd.Flags().StringVar(&req.User, "user", "", "name of a person or a pipeline, instead of a site")
 	cmd.Flags().Var(&certTTL, "cert-ttl", "how long the user's certificate is valid (default 90d)")
+	helm.flags(cmd.Flags())
 	a.completeFlag(cmd, "group", a.completeGroups)
 	return cmd
 }

@@ -82,3 +82,23 @@ func (d FirstSite) Text(Style) string {
 	}
 	return b.String()
 }
+
+// FirstPod is the document of `init` in a pod of the Helm chart.
+type FirstPod struct {
+	SchemaVersion int    `json:"schemaVersion"`
+	Site          string `json:"site"`
+	Group         string `json:"group"`
+	User          string `json:"user"`
+	// Password is that with which User pushes to the agent's own registry; empty: there is none.
+	Password string `json:"password,omitempty"`
+}
+
+// Text returns the next steps.
+func (d FirstPod) Text(Style) string {
+	text := "Created site " + d.Site + " of " + d.Group + ", with " + d.User + " as administrator. Its agent starts now.\n\n"
+	if d.Password != "" {
+		text += "Keep this password. " + d.User + " needs it to push, and it is not shown again:\n\n  " + d.Password + "\n\n"
+	}
+	return text + "To use fanoutctl on your own machine, run this in the pod, and then the line that it prints:\n\n" +
+		"  fanoutctl token create --user " + d.User + "\n"
+}

@@ -11179,8 +11179,10 @@ type CreateTokenRequest struct {
 	User string `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
 	// certificate_lifetime is how long the user's certificate is valid; 90 days if it is absent.
 	CertificateLifetime *durationpb.Duration `protobuf:"bytes,7,opt,name=certificate_lifetime,json=certificateLifetime,proto3" json:"certificate_lifetime,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// share_hosts allows registry_hosts that other members of the group have, because a load balancer is in front of them.
+	ShareHosts    bool `protobuf:"varint,8,opt,name=share_hosts,json=shareHosts,proto3" json:"share_hosts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateTokenRequest) Reset() {
@@ -11260,6 +11262,13 @@ func (x *CreateTokenRequest) GetCertificateLifetime() *durationpb.Duration {
 		return x.CertificateLifetime
 	}
 	return nil
+}
+
+func (x *CreateTokenRequest) GetShareHosts() bool {
+	if x != nil {
+		return x.ShareHosts
+	}
+	return false
 }
 
 // CreateTokenResponse has what the site needs besides the token.
@@ -14363,7 +14372,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05sites\x18\x02 \x03(\tR\x05sites\x12\"\n" +
 	"\frepositories\x18\x03 \x03(\tR\frepositories\x12\x12\n" +
 	"\x04undo\x18\x04 \x01(\bR\x04undo\"\x12\n" +
-	"\x10TakeOverResponse\"\x8a\x02\n" +
+	"\x10TakeOverResponse\"\xab\x02\n" +
 	"\x12CreateTokenRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x10\n" +
@@ -14371,7 +14380,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05valid\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05valid\x12%\n" +
 	"\x0eregistry_hosts\x18\x05 \x03(\tR\rregistryHosts\x12\x12\n" +
 	"\x04user\x18\x06 \x01(\tR\x04user\x12L\n" +
-	"\x14certificate_lifetime\x18\a \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\"\xa5\x01\n" +
+	"\x14certificate_lifetime\x18\a \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\x12\x1f\n" +
+	"\vshare_hosts\x18\b \x01(\bR\n" +
+	"shareHosts\"\xa5\x01\n" +
 	"\x13CreateTokenResponse\x122\n" +
 	"\x05token\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.JoinTokenR\x05token\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses\x12 \n" +

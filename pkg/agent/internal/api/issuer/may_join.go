@@ -40,38 +40,42 @@ func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (t *catalogv1.JoinTok
 	if t.RegistryHosts, err = hosts.Parse(req.GetRegistryHosts()); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	return t, cmp.Or(i.mayJoin(t.GetGroup(), t.GetSite()), i.checkHosts(t))
+	return t, cmp.Or(i.mayJoin(t.GetGroup(), t.GetSite()), i.checkHosts(t, req.GetShareHosts()))
 }
 
 // checkHosts returns an error if another site has one of a token's hosts, or has a token for it. The catalog also has
-// the sites that are offline.
-func (i *Issuer) checkHosts(t *catalogv1.JoinToken) (err error) {
-	check := func(site, host, fix string) {
-		if err == nil && site != t.GetSite() && slices.Contains(t.GetRegistryHosts(), host) {
+// the sites that are offline. With shared, the sites of the token's own group may have them.
+func (i *Issuer) checkHosts(t *catalogv1.JoinToken, shared bool) (err error) {
+	check := func(group, site, host, fix string) {
+		if site == t.GetSite() || shared && group == t.GetGroup() {
+			return
+		}
+		if err == nil && slices.Contains(t.GetRegistryHosts(), host) {
 			err = status.Errorf(codes.FailedPrecondition, "%s is a host of site %s; choose another one, or %s", host, site, fix)
 		}
 	}
-	checkURLs := func(site string, urls []string) {
+	checkURLs := func(group, site string, urls []string) {
 		for _, url := range urls {
-			check(site, hosts.OfURL(url), "if that site is gone, remove it with 'fanoutctl member remove' or 'fanoutctl group forget'")
+			check(group, site, hosts.OfURL(url), "if that site is gone, remove it with 'fanoutctl member remove' or 'fanoutctl group forget'")
 		}
 	}
 	snap := i.Node.Catalog()
 	for _, m := range snap.Members() {
-		checkURLs(m.GetSite(), m.GetRegistryUrls())
+		checkURLs(i.Config.Group, m.GetSite(), m.GetRegistryUrls())
 		if address := "//" + m.GetFabricAddress(); hosts.Remote(hosts.OfURL(address)) {
-			checkURLs(m.GetSite(), []string{address})
+			checkURLs(i.Config.Group, m.GetSite(), []string{address})
 		}
 	}
 	for g := range snap.Groups() {
 		for _, s := range g.GetSites() {
-			checkURLs(s.GetSite(), s.GetRegistryUrls())
+			checkURLs(g.GetPath(), s.GetSite(), s.GetRegistryUrls())
 		}
 	}
 	for _, other := range snap.Tokens() {
 		for _, host := range other.GetRegistryHosts() {
 			if other.GetEndsAt().AsTime().After(i.Env.Now()) {
-				check(other.GetSite(), host, "delete that site's token with 'fanoutctl token delete "+join.TokenID(other.GetKey())+"'")
+				check(other.GetGroup(), other.GetSite(), host,
+					"delete that site's token with 'fanoutctl token delete "+join.TokenID(other.GetKey())+"'")
 			}
 		}
 	}

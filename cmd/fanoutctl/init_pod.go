@@ -1,0 +1,73 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/install/pod"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// createFirstPod creates the first site of a fabric in a pod that waits for it. The chart's values describe the site, and
+// a secret has the keys for signed records. So the root key is never in the cluster.
+func (a *app) createFirstPod(ctx context.Context, s *firstSite, own *pod.Pod, flags *pflag.FlagSet) error {
+	var others []string
+	flags.Visit(func(f *pflag.Flag) {
+		if f.Name != "user" && f.Name != "trust-domain" && f.Name != "output" {
+			others = append(others, "--"+f.Name)
+		}
+	})
+	if len(others) > 0 {
+		return wrongUsage("in a pod, the chart's values replace "+strings.Join(others, ", "), "Give only --user and --trust-domain.")
+	}
+	release, err := own.Release()
+	if err != nil {
+		return err
+	}
+	if _, err := os.Lstat(own.String()); err == nil {
+		return &advice.Problem{What: own.Name + " is a site already", Hint: "To check it, run: fanoutctl doctor"}
+	}
+	if !release.Founds() {
+		return &advice.Problem{What: "the release of " + own.Name + " belongs to a fabric already",
+			Hint: "To let this pod join it, run at headquarters: fanoutctl token create --helm --group " + release.Group + " --site " + own.Name}
+	}
+	s.Name, s.Group, s.Dir, s.Host, s.RegistryHosts = own.Name, release.Group, own.Dir, own.Host(release), release.RegistryHosts
+	s.noService = true
+	if err := s.place(); err != nil {
+		return err
+	}
+	s.Trust, s.TrustKey = "", ""
+	if err := a.checkFlags(s); err != nil {
+		return err
+	}
+	if err := a.findAuthority(s, flags.Changed("trust-domain")); err != nil {
+		return err
+	}
+	s.addPushLogin()
+	text, err := s.Config()
+	if err != nil {
+		return err
+	}
+	if err := a.writeFirstSite(ctx, s, text); err != nil {
+		return err
+	}
+	doc := view.FirstPod{SchemaVersion: view.SchemaVersion, Site: s.Name, Group: s.Group, User: s.user}
+	if s.pushPassword != "" {
+		password, err := os.ReadFile(s.pushPassword)
+		if err != nil {
+			return fmt.Errorf("the site was created, but its password for pushes can't be read: %w", err)
+		}
+		doc.Password = strings.TrimSpace(string(password))
+	}
+	if err := a.print(doc); err != nil {
+		return err
+	}
+	// Nothing could copy the user's files out of the pod. The user gets a certificate with a token instead.
+	return os.RemoveAll(filepath.Join(s.Dir, "users"))
+}

@@ -1,0 +1,139 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/join"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// podName matches the names that the chart gives its pods: that of the release, and a number.
+var podName = regexp.MustCompile(`^([a-z](?:[a-z0-9-]{0,48}[a-z0-9])?)-([0-6])$`)
+
+// helmLine builds the helm command that gives a pod its token. With an image it installs a release, and otherwise it
+// changes the one that exists.
+type helmLine struct {
+	wanted                  bool
+	image, chart, namespace string
+
+	release  string
+	replicas int
+	newHosts bool // the user has named the hosts of the registry
+}
+
+func (h *helmLine) flags(f *pflag.FlagSet) {
+	f.BoolVar(&h.wanted, "helm", false, "print a helm command, for a site that is a pod such as sz-0")
+	f.StringVar(&h.image, "image", "", "with --helm: fanout's image, to install a new release (default: change the release that exists)")
+	f.StringVar(&h.chart, "chart", "deploy/helm/fanout", "with --helm: where helm finds the chart")
+	f.StringVar(&h.namespace, "namespace", "fanout", "with --helm: namespace of the release")
+}
+
+// check checks the flags.
+func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) error {
+	if !h.wanted {
+		if f.Changed("image") || f.Changed("chart") || f.Changed("namespace") {
+			return wrongUsage("--image, --chart and --namespace are only for --helm", "Add --helm.")
+		}
+		return nil
+	}
+	if req.GetUser() != "" {
+		return wrongUsage("--helm is only for sites", "Leave it out.")
+	}
+	release, number, ok := splitPodName(req.GetSite())
+	if !ok {
+		return wrongUsage(fmt.Sprintf("--site %q is not the name of a pod", req.GetSite()),
+			"Write the name of the Helm release and the number of the pod, such as sz-0 for the first pod of the release sz.")
+	}
+	if h.image != "" && number > 0 {
+		return wrongUsage("a new release begins with the pod "+release+"-0", "To add "+req.GetSite()+" to its release, leave out --image.")
+	}
+	h.release, h.replicas, h.newHosts = release, number+1, len(req.GetRegistryHosts()) > 0
+	return nil
+}
+
+func splitPodName(name string) (release string, number int, ok bool) {
+	parts := podName.FindStringSubmatch(name)
+	if parts == nil {
+		return "", 0, false
+	}
+	number, _ = strconv.Atoi(parts[2])
+	return parts[1], number, true
+}
+
+// complete adds what follows from the pods that the group has already. They stay, and the new pod gets their hosts,
+// since one Service is in front of all of them.
+func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) error {
+	req.ShareHosts = true
+	tree, err := oneTree(ctx, c)
+	if err != nil {
+		return err
+	}
+	var members []*adminv1.TreeMember
+	for _, g := range tree.GetGroups() {
+		if g.GetGroup() == req.GetGroup() {
+			members = g.GetMembers()
+		}
+	}
+	for _, m := range members {
+		release, number, _ := splitPodName(m.GetSite())
+		if release != h.release {
+			return &advice.Problem{
+				What: fmt.Sprintf("%s has the member %s, which is not a pod of the release %s", req.GetGroup(), m.GetSite(), h.release),
+				Hint: "A group is one release. Correct --group or --site. If that member is gone, run: fanoutctl group forget " + req.GetGroup()}
+		}
+		h.replicas = max(h.replicas, number+1)
+		if len(req.RegistryHosts) == 0 && m.GetRegistryType() == "embedded" {
+			for _, url := range m.GetRegistryUrls() {
+				req.RegistryHosts = append(req.RegistryHosts, hosts.OfURL(url))
+			}
+		}
+	}
+	switch {
+	case h.image == "" && len(members) == 0:
+		return &advice.Problem{What: req.GetGroup() + " has no pod yet",
+			Hint: "To install its release, name fanout's image with --image. If you have done that, wait until " + h.release + "-0 has joined."}
+	case h.image != "" && h.replicas > 1:
+		return &advice.Problem{What: req.GetGroup() + " has several pods already",
+			Hint: "To give one of them a token, leave out --image. If their cluster is gone, run: fanoutctl group forget " + req.GetGroup()}
+	}
+	return nil
+}
+
+// command returns the line for a token that headquarters has stored.
+func (h *helmLine) command(r *adminv1.CreateTokenResponse, token join.Token) string {
+	t := r.GetToken()
+	list := func(items []string) string { return "{" + strings.Join(items, ",") + "}" }
+	words := []string{"helm", "upgrade", h.release, h.chart, "-n", h.namespace, "--reuse-values"}
+	var texts []string // the values that are text, although they may look like numbers
+	if h.image != "" {
+		words = []string{"helm", "install", h.release, h.chart, "-n", h.namespace, "--create-namespace"}
+		texts = append(texts, "image="+h.image, "fullnameOverride="+h.release, "group="+t.GetGroup())
+		if len(t.GetRegistryHosts()) > 0 {
+			texts = append(texts, "registry.type=embedded")
+		}
+	}
+	if len(t.GetRegistryHosts()) > 0 && (h.newHosts || h.image != "") {
+		texts = append(texts, "expose.hosts="+list(t.GetRegistryHosts()))
+	}
+	var sums []string
+	for _, sum := range r.GetAuthorities() {
+		sums = append(sums, join.FormatChecksum(sum))
+	}
+	texts = append(texts, "join.addresses="+list(r.GetAddresses()), "join.authorities="+list(sums),
+		"join.tokens."+t.GetSite()+"="+string(token))
+	words = append(words, "--set", fmt.Sprintf("join.enabled=true,replicas=%d", h.replicas), "--set-string", strings.Join(texts, ","))
+	for i, word := range words {
+		words[i] = phrase.ShellQuote(word)
+	}
+	return strings.Join(words, " ")
+}
