@@ -1,5 +1,4 @@
-# docs/install.md shows how to install this chart. Three values are required: image, tls.trustDomain and, unless
-# registry.type is embedded or none, registry.url.
+# docs/kubernetes.md shows how to install this chart. For a site, "fanoutctl token create --helm" prints the command.
 
 image: ""                    # where you pushed the image of "make package", such as registry.example.com/fanout:1
 imagePullPolicy: IfNotPresent
@@ -9,11 +8,22 @@ imagePullSecrets: []         # such as [{name: registry-login}]
 # the whole tree, so use another release name, or another fullnameOverride, for each group.
 fullnameOverride: ""
 group: hq                    # below headquarters the whole path: hq/guangdong
-parents: []                  # below headquarters: the fabric.advertise of all agents of the group above
+parents: []                  # below headquarters, without join: the fabric.advertise of all agents of the group above
 
-# A group of three pods survives the loss of one. If you change the number later, also run the "fanoutctl member"
-# commands that helm prints.
+# A group of three pods survives the loss of one. If you change the number later, also run the commands that helm prints.
 replicas: 3
+
+# With join, headquarters issues and renews the certificates of the pods. A pod keeps its own on its volume, and needs a
+# token only while that is empty. "fanoutctl token create --helm" sets these values.
+join:
+  enabled: false
+  addresses: []              # agents that a new pod asks
+  authorities: []            # checksums of the fabric's CA
+  tokens: {}                 # by the name of the pod. Each works once, and can be removed afterwards.
+
+# Headquarters only: the secret with root.pub and signing.key from "fanoutctl trust init". It is required with join.
+trust:
+  secret: ""
 
 registry:
   type: harbor               # or oci, embedded, none: see docs/install.md
@@ -23,10 +33,21 @@ registry:
   secret: ""
   caSecret: ""               # secret with ca.crt, if the system does not trust the registry's certificate
 
-# Each pod has a certificate in the secret POD-tls, such as fanout-hq-0-tls, with the keys tls.crt, tls.key and ca.crt.
+# How nodes and people reach an embedded registry. A node can't resolve the names of services, so hosts must be in your
+# DNS, or be IP addresses. Nodes use the first one.
+expose:
+  hosts: []                  # such as [sz.example.com]. With join, the tokens must have them: see --registry-host.
+  # With NodePort, the hosts lead to any node. With LoadBalancer or ClusterIP, they lead to the service NAME-registry.
+  # With HostPort, they lead to the node of the only pod.
+  type: NodePort
+  port: 0                    # 0 means 30500 for NodePort, and otherwise 5000
+  ip: ""                     # the address to ask for, with LoadBalancer or ClusterIP
+  annotations: {}
+
+# Without join, each pod has a certificate in the secret POD-tls, with the keys tls.crt, tls.key and ca.crt.
 # cert-manager writes them if you name an issuer. Without it, create them: see "fanoutctl ca issue".
 tls:
-  trustDomain: ""            # the same in the whole tree, such as example.com
+  trustDomain: ""            # required without join. It is the same in the whole tree, such as example.com
   issuerRef: {}              # such as {name: fanout-ca, kind: ClusterIssuer}
   duration: 2160h
   dnsNames: []               # more names for clients of an embedded registry with registry.auth

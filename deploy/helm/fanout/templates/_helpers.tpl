@@ -26,8 +26,42 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{ .pod }}.{{ .root.Values.external.domain | default (include "fanout.domain" .root) }}:7400
 {{- end -}}
 
-{{/* fanoutd.yaml, the same for all pods. */}}
+{{/*
+The values join, trust and expose, with their defaults. "helm upgrade --reuse-values" of a release that is older than these
+values has none of them.
+*/}}
+{{- define "fanout.join" -}}
+{{- merge (deepCopy (.Values.join | default dict)) (dict "enabled" false "addresses" list "authorities" list "tokens" dict) | toYaml -}}
+{{- end -}}
+
+{{- define "fanout.trustSecret" -}}
+{{- (.Values.trust | default dict).secret | default "" -}}
+{{- end -}}
+
+{{- define "fanout.expose" -}}
+{{- $expose := merge (deepCopy (.Values.expose | default dict)) (dict "hosts" list "type" "NodePort") -}}
+{{- if not $expose.hosts -}}
+  {{- $expose = dict "hosts" list "type" "" "port" 5000 -}}
+{{- else if not $expose.port -}}
+  {{- $_ := set $expose "port" (ternary 30500 5000 (eq $expose.type "NodePort")) -}}
+{{- end -}}
+{{- $names := list -}}
+{{- $ips := list -}}
+{{- range $expose.hosts -}}
+  {{- if regexMatch "^[0-9.]+$|:" . -}}{{- $ips = append $ips . -}}{{- else -}}{{- $names = append $names . -}}{{- end -}}
+{{- end -}}
+{{- merge $expose (dict "names" $names "ips" $ips) | toYaml -}}
+{{- end -}}
+
+{{/* It is not empty if the nodes may get fanout's own image from the only pod, which can't serve while it restarts. */}}
+{{- define "fanout.servesOwnImage" -}}
+{{- if and (eq .Values.registry.type "embedded") (eq (int .Values.replicas) 1) -}}true{{- end -}}
+{{- end -}}
+
+{{/* fanoutd.yaml, the same for all pods. With join, each pod adds the paths of its certificate and what it has learned. */}}
 {{- define "fanout.config" -}}
+{{- $join := include "fanout.join" . | fromYaml -}}
+{{- $expose := include "fanout.expose" . | fromYaml -}}
 {{- $name := include "fanout.name" . -}}
 {{- $domain := include "fanout.domain" . -}}
 {{- $pod := "${POD_NAME}" -}}
@@ -37,13 +71,18 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 {{- $fabric := dict "listen" "0.0.0.0:7400" "advertise" (include "fanout.advertise" (dict "root" . "pod" $pod)) -}}
 {{- if contains "/" .Values.group -}}
-  {{- if not .Values.parents -}}{{- fail (printf "set parents to the addresses of the agents above group %s, such as {fanout-hq-0.example.com:7400}" .Values.group) -}}{{- end -}}
-  {{- $_ := set $fabric "parents" .Values.parents -}}
+  {{- if .Values.parents -}}
+    {{- $_ := set $fabric "parents" .Values.parents -}}
+  {{- else if not $join.enabled -}}
+    {{- fail (printf "set parents to the addresses of the agents above group %s, such as {fanout-hq-0.example.com:7400}" .Values.group) -}}
+  {{- end -}}
 {{- end -}}
 {{- $registry := dict "type" .Values.registry.type -}}
 {{- $webhook := dict -}}
 {{- if eq .Values.registry.type "embedded" -}}
-  {{- $_ := set $registry "listen" "0.0.0.0:5000" -}}
+  {{- /* The site reports the port on which it listens, so that must be the one that nodes use. */ -}}
+  {{- $_ := set $registry "listen" (printf "0.0.0.0:%d" (int $expose.port)) -}}
+  {{- if $expose.hosts -}}{{- $_ := set $registry "auth" (dict "anonymousPull" true) -}}{{- end -}}
 {{- else if ne .Values.registry.type "none" -}}
   {{- $_ := set $registry "url" (required "set registry.url to the address that users log in to, such as https://harbor.example.com" .Values.registry.url) -}}
   {{- if gt (int .Values.replicas) 1 -}}{{- $_ := set $registry "shared" $name -}}{{- end -}}
@@ -64,14 +103,59 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
   "raft" (dict "listen" "0.0.0.0:7401" "advertise" (printf "%s.%s:7401" $pod $domain) "members" $members)
   "fabric" $fabric
   "http" (dict "listen" "0.0.0.0:7402")
-  "registry" $registry
-  "tls" (dict
+  "registry" $registry -}}
+{{- if $join.enabled -}}
+  {{- $_ := set $config "holds" (dict "staged" "private") -}}
+  {{- $_ := set $config.http "hosts" (list (printf "%s.%s" $pod $domain) (printf "%s.%s.svc" $name .Release.Namespace) "localhost") -}}
+  {{- $_ := set $config.http "hostsOnlyForPage" true -}}
+  {{- if not (contains "/" .Values.group) -}}{{- $_ := set $config "rollouts" (dict "checks" list) -}}{{- end -}}
+{{- else -}}
+  {{- $_ := set $config "tls" (dict
     "cert" (printf "/etc/fanout/tls/%s/tls.crt" $pod)
     "key" (printf "/etc/fanout/tls/%s/tls.key" $pod)
     "ca" (printf "/etc/fanout/tls/%s/ca.crt" $pod)
-    "trustDomain" (required "set tls.trustDomain to the name that all certificates of the tree have, such as example.com" .Values.tls.trustDomain)) -}}
+    "trustDomain" (required "set tls.trustDomain to the name that all certificates of the tree have, such as example.com; or join with a token, as docs/kubernetes.md shows" .Values.tls.trustDomain)) -}}
+{{- end -}}
+{{- if include "fanout.trustSecret" . -}}
+  {{- $_ := set $config "trust" (dict "root" "/etc/fanout-trust/root.pub" "key" "/etc/fanout-trust/signing.key" "records" "signed") -}}
+{{- end -}}
 {{- if $webhook -}}{{- $_ := set $config "webhook" $webhook -}}{{- end -}}
 {{- mergeOverwrite $config (deepCopy .Values.config) | toYaml -}}
+{{- end -}}
+
+{{/* What the pods of the agents share with those that only fetch their image. */}}
+{{- define "fanout.podSettings" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+{{- with .Values.imagePullSecrets }}
+imagePullSecrets: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{- toYaml . | nindent 2 }}
+{{- end }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+  {{- $port := int (include "fanout.expose" . | fromYaml).port }}
+  {{- if lt $port 1024 }}
+  sysctls: [{name: net.ipv4.ip_unprivileged_port_start, value: "{{ $port }}"}]
+  {{- end }}
+{{- end -}}
+
+{{- define "fanout.containerSettings" -}}
+image: {{ required "set image to where you pushed the image of \"make package\", such as registry.example.com/fanout:1" .Values.image }}
+imagePullPolicy: {{ .Values.imagePullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
 {{- end -}}
 
 {{/* Where Harbor reports pushes. */}}

@@ -1,4 +1,5 @@
 {{- $name := include "fanout.name" . -}}
+{{- $expose := include "fanout.expose" . | fromYaml -}}
 {{- if .Values.tls.issuerRef.name }}
 {{- range until (int .Values.replicas) }}
 {{- $pod := printf "%s-%d" $name . }}
@@ -16,9 +17,17 @@ spec:
   usages: [digital signature, server auth, client auth]
   uris:
   - spiffe://{{ $.Values.tls.trustDomain }}/group/{{ $.Values.group }}/site/{{ $pod }}
+  {{- with $expose.ips }}
+  ipAddresses: {{- toYaml . | nindent 2 }}
+  {{- end }}
+  # Nodes pull from the first name, so those of services are left out if the registry is exposed.
   dnsNames:
+  {{- if $expose.hosts }}
+  {{- with $expose.names }}{{ toYaml . | nindent 2 }}{{- end }}
+  {{- else }}
   - {{ $name }}.{{ $.Release.Namespace }}.svc
   - {{ $pod }}.{{ include "fanout.domain" $ }}
+  {{- end }}
   {{- with $.Values.tls.dnsNames }}{{ toYaml . | nindent 2 }}{{- end }}
 {{- end }}
 {{- end }}

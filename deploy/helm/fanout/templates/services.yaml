@@ -31,6 +31,33 @@ spec:
   {{- if eq .Values.registry.type "embedded" }}
   - {name: registry, port: 5000, targetPort: registry}
   {{- end }}
+{{- $expose := include "fanout.expose" . | fromYaml }}
+{{- if has $expose.type (list "NodePort" "LoadBalancer" "ClusterIP") }}
+---
+# For nodes and people. It has no other port, since the HTTP port has no login.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-registry
+  labels: {{- include "fanout.labels" . | nindent 4 }}
+  {{- with $expose.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ $expose.type }}
+  {{- with $expose.ip }}
+  {{ ternary "loadBalancerIP" "clusterIP" (eq $expose.type "LoadBalancer") }}: {{ quote . }}
+  {{- end }}
+  selector: {{- include "fanout.selector" . | nindent 4 }}
+  sessionAffinity: ClientIP
+  ports:
+  - name: registry
+    port: {{ $expose.port }}
+    targetPort: registry
+    {{- if eq $expose.type "NodePort" }}
+    nodePort: {{ $expose.port }}
+    {{- end }}
+{{- end }}
 {{- if .Values.external.domain }}
 {{- range until (int .Values.replicas) }}
 {{- $pod := printf "%s-%d" $name . }}

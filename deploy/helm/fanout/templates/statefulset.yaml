@@ -1,11 +1,8 @@
 {{- $name := include "fanout.name" . -}}
-{{- $spool := dig "limits" "spool" "20GiB" .Values.config | toJson | trimAll "\"" -}}
-{{- $size := .Values.persistence.size -}}
-{{- if not (contains "${" $spool) -}}
-  {{- if ge (include "fanout.spool" $spool | float64) (include "fanout.bytes" $size | float64) -}}
-    {{- fail (printf "persistence.size is %s, which must be more than config.limits.spool, %s: raise it, or set a smaller spool" $size $spool) -}}
-  {{- end -}}
-{{- end -}}
+{{- $join := include "fanout.join" . | fromYaml -}}
+{{- $expose := include "fanout.expose" . | fromYaml -}}
+{{- $embedded := eq .Values.registry.type "embedded" -}}
+{{- $trust := include "fanout.trustSecret" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -26,26 +23,9 @@ spec:
         checksum/config: {{ include "fanout.config" . | sha256sum }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{- end }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
+      {{- include "fanout.podSettings" . | nindent 6 }}
       # The agent hands over leadership and ends open transfers, which takes a few seconds.
       terminationGracePeriodSeconds: 60
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
           {{- if eq .Values.antiAffinity "required" }}
@@ -63,12 +43,18 @@ spec:
           {{- end }}
       containers:
       - name: fanoutd
-        image: {{ required "set image to where you pushed the image of \"make package\", such as registry.example.com/fanout:1" .Values.image }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
+        {{- include "fanout.containerSettings" . | nindent 8 }}
+        {{- if $join.enabled }}
+        args: [pod]
+        {{- else }}
         args: [--config, /etc/fanout/config/fanoutd.yaml]
+        {{- end }}
         env:
         - name: POD_NAME
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
+        {{- if $join.enabled }}
+        - {name: FANOUT_POD_DIR, value: /etc/fanout-chart}
+        {{- end }}
         {{- if .Values.registry.secret }}
         - name: REGISTRY_USERNAME
           valueFrom: {secretKeyRef: {name: {{ .Values.registry.secret }}, key: username}}
@@ -78,8 +64,12 @@ spec:
         - {name: fabric, containerPort: 7400}
         - {name: raft, containerPort: 7401}
         - {name: http, containerPort: 7402}
-        {{- if eq .Values.registry.type "embedded" }}
-        - {name: registry, containerPort: 5000}
+        {{- if $embedded }}
+        - name: registry
+          containerPort: {{ $expose.port }}
+          {{- if eq $expose.type "HostPort" }}
+          hostPort: {{ $expose.port }}
+          {{- end }}
         {{- end }}
         # It answers once its files are open, which takes longer after a crash.
         startupProbe:
@@ -91,21 +81,27 @@ spec:
           periodSeconds: 20
           timeoutSeconds: 10
           failureThreshold: 6
+        # Nodes reach only the pods that are ready, so an embedded registry must be ready without a leader, too.
         readinessProbe:
-          httpGet: {path: /readyz, port: http, scheme: {{ include "fanout.scheme" . | upper }}}
+          httpGet: {path: "/readyz{{ if $embedded }}?for=registry{{ end }}", port: http, scheme: {{ include "fanout.scheme" . | upper }}}
           periodSeconds: 5
           timeoutSeconds: 5
-        securityContext:
-          allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
         {{- with .Values.resources }}
         resources: {{- toYaml . | nindent 10 }}
         {{- end }}
         volumeMounts:
         - {name: data, mountPath: /var/lib/fanoutd}
+        - {name: tmp, mountPath: /tmp}
+        {{- if $join.enabled }}
+        - {name: data, mountPath: /etc/fanout, subPath: config}
+        - {name: chart, mountPath: /etc/fanout-chart, readOnly: true}
+        {{- else }}
         - {name: config, mountPath: /etc/fanout/config, readOnly: true}
         - {name: tls, mountPath: /etc/fanout/tls, readOnly: true}
+        {{- end }}
+        {{- if $trust }}
+        - {name: trust, mountPath: /etc/fanout-trust, readOnly: true}
+        {{- end }}
         {{- if .Values.registry.secret }}
         - {name: registry, mountPath: /etc/fanout/registry, readOnly: true}
         {{- end }}
@@ -116,6 +112,16 @@ spec:
         - {name: secret-{{ $i }}, mountPath: /etc/fanout/secrets/{{ $secret }}, readOnly: true}
         {{- end }}
       volumes:
+      - name: tmp
+        emptyDir: {}
+      {{- if $join.enabled }}
+      - name: chart
+        projected:
+          defaultMode: 0440
+          sources:
+          - configMap: {name: {{ $name }}}
+          - secret: {name: {{ $name }}-join}
+      {{- else }}
       - name: config
         configMap: {name: {{ $name }}}
       # All pods of a StatefulSet have the same volumes, so each pod finds its certificate by its name.
@@ -132,6 +138,14 @@ spec:
               - {key: {{ . }}, path: {{ $pod }}/{{ . }}}
               {{- end }}
           {{- end }}
+      {{- end }}
+      {{- if $trust }}
+      - name: trust
+        secret:
+          secretName: {{ $trust }}
+          defaultMode: 0440
+          items: [{key: root.pub, path: root.pub}, {key: signing.key, path: signing.key}]
+      {{- end }}
       {{- if .Values.registry.secret }}
       - name: registry
         secret: {secretName: {{ .Values.registry.secret }}, defaultMode: 0440}

@@ -1,0 +1,53 @@
+{{- /* This file creates nothing. It refuses values that don't fit together. */ -}}
+{{- $join := include "fanout.join" . | fromYaml -}}
+{{- $expose := include "fanout.expose" . | fromYaml -}}
+{{- $embedded := eq .Values.registry.type "embedded" -}}
+{{- $headquarters := not (contains "/" .Values.group) -}}
+{{- $several := gt (int .Values.replicas) 1 -}}
+
+{{- $spool := dig "limits" "spool" "20GiB" .Values.config | toJson | trimAll "\"" -}}
+{{- $size := .Values.persistence.size -}}
+{{- if not (contains "${" $spool) -}}
+  {{- if ge (include "fanout.spool" $spool | float64) (include "fanout.bytes" $size | float64) -}}
+    {{- fail (printf "persistence.size is %s, which must be more than config.limits.spool, %s: raise it, or set a smaller spool" $size $spool) -}}
+  {{- end -}}
+{{- end -}}
+
+{{- if $join.enabled -}}
+  {{- if .Values.tls.issuerRef.name -}}
+    {{- fail "join.enabled and tls.issuerRef both give the pods their certificates: remove one of them" -}}
+  {{- end -}}
+  {{- if and $embedded (not $expose.hosts) -}}
+    {{- fail "set expose.hosts to the name under which nodes will pull, such as {sz.example.com}. A token needs the same name in --registry-host" -}}
+  {{- end -}}
+  {{- if and $headquarters (not (include "fanout.trustSecret" .)) -}}
+    {{- fail "headquarters needs keys to sign its records: create them with \"fanoutctl trust init --dir trust\", put trust/root.pub and trust/signing.key into a secret, and name it in trust.secret" -}}
+  {{- end -}}
+  {{- if and $several (not $join.addresses) -}}
+    {{- fail "a release with join.enabled begins with one pod: set replicas to 1, and add the others later with \"fanoutctl token create --helm\"" -}}
+  {{- end -}}
+{{- else if $join.tokens -}}
+  {{- fail "join.tokens has no effect without join.enabled: set it to true" -}}
+{{- end -}}
+
+{{- if and (include "fanout.trustSecret" .) (not $headquarters) -}}
+  {{- fail "only headquarters may have the signing key: remove trust.secret" -}}
+{{- end -}}
+
+{{- if $expose.hosts -}}
+  {{- if not $embedded -}}
+    {{- fail "expose.hosts is only for the agent's own registry: remove it, or set registry.type to embedded" -}}
+  {{- end -}}
+  {{- if has (int $expose.port) (list 7400 7401 7402) -}}
+    {{- fail "the agent needs the ports 7400 to 7402 itself: choose another expose.port" -}}
+  {{- end -}}
+  {{- if and (eq $expose.type "HostPort") $several -}}
+    {{- fail "expose.type HostPort would send nodes to a pod that is down or empty: with several pods, use NodePort or LoadBalancer" -}}
+  {{- end -}}
+  {{- if and $expose.ip (has $expose.type (list "NodePort" "HostPort")) -}}
+    {{- fail "expose.ip is only for the types LoadBalancer and ClusterIP: remove it" -}}
+  {{- end -}}
+  {{- if and (include "fanout.servesOwnImage" .) (eq .Values.imagePullPolicy "Always") -}}
+    {{- fail "with imagePullPolicy Always, the only pod could not start again once its node pulls through it: use IfNotPresent" -}}
+  {{- end -}}
+{{- end -}}
