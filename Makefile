@@ -85,7 +85,7 @@ test-long: ## run the tests that are long by nature: fault runs, upgrades, the w
 
 .PHONY: test-cluster
 test-cluster: ## test in a real Kubernetes cluster of one node; it needs root
-	$(TEST) -count 1 ./integration/kubernetes
+	$(TEST) -count 1 -timeout 60m ./integration/kubernetes
 
 .PHONY: test-deploy
 test-deploy: ## test the chart, the Compose file and the alerts; this compiles Helm and Prometheus
