@@ -155,7 +155,7 @@ func TestRotate_UnderLoad_Long(t *testing.T) {
 		}
 		return r.knows("sz-a", 2)
 	})
-	r.ctl("ca", "rotate", "--dir", r.ca, "--finish")
+	r.ctl("ca", "rotate", "--dir", r.ca, "--finish", "--server", "unix:"+filepath.Join(filepath.Dir(r.sites["hq-a"].dir), "s"))
 	r.ctl("trust", "retire", "--dir", r.keys)
 	r.replaceSigning("hq-c")
 	eventually(t, "no site trusts the old keys", func() error {

@@ -20,8 +20,8 @@ func (a *app) caCommand() *cobra.Command {
 		Use:   "ca",
 		Short: "Create certificates with a small certificate authority (CA)",
 		Long: `Create the certificates (SPIFFE IDs) that agents and users authenticate with, if you don't have
-SPIRE, cert-manager or Vault. These commands only work on local files, except revoke and unrevoke, which
-connect to an agent of headquarters.`,
+SPIRE, cert-manager or Vault. These commands only work on local files, except revoke, unrevoke and
+"rotate --finish", which connect to an agent of headquarters.`,
 		Example: `  fanoutctl ca init --dir ./ca --trust-domain example.com
   fanoutctl ca issue --ca-dir ./ca --group hq --site hq-a --out ./hq-a
   fanoutctl ca issue --ca-dir ./ca --user alice --out ./alice --ttl 30d`,

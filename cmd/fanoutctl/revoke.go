@@ -6,7 +6,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
-	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -52,45 +51,5 @@ key was stolen, don't use this command, but give the site or user a new certific
 		cmd.Example = "  fanoutctl ca unrevoke site gd-a"
 	}
 	cmd.Flags().StringVar(&req.Group, "group", "", "group of the site, if headquarters does not know the site any more")
-	return cmd
-}
-
-func (a *app) caRotateCommand() *cobra.Command {
-	var dir string
-	var finish, leaked bool
-	cmd := &cobra.Command{
-		Use:   "rotate",
-		Short: "Replace a certificate authority by a new one",
-		Long: `Replace the CA in a directory by a new one. An agent of headquarters that has it in authority.dir
-notices that by itself, and the other members copy it: all sites whose certificates renew themselves get new
-ones within a minute. The old CA stays trusted, so that users and other sites can get theirs.
-
-When all have a new certificate, end the trust in the old CA with --finish. Sites that were offline
-can still renew their certificates after that.
-
-If the old key was stolen, add --leaked to --finish. Sites that still have an old certificate must then join
-again with a new token. Between the two commands, the thief can also obtain the new CA. To prevent that,
-run the second command immediately after the first, and let all sites join again.`,
-		Example: `  fanoutctl ca rotate --dir /etc/fanout/ca
-  fanoutctl ca rotate --dir /etc/fanout/ca --finish`,
-		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(*cobra.Command, []string) error {
-			if leaked && !finish {
-				return wrongUsage("--leaked is only for --finish", "First rotate the authority without it.")
-			}
-			err := identity.RotateCA
-			if finish {
-				err = func(dir string) error { return identity.RetireCA(dir, leaked) }
-			}
-			if err := err(dir); err != nil {
-				return err
-			}
-			return a.print(view.RotatedAuthority{SchemaVersion: view.SchemaVersion, Dir: dir, Finished: finish})
-		},
-	}
-	cmd.Flags().StringVar(&dir, "dir", "", "directory of the CA (required)")
-	cmd.Flags().BoolVar(&finish, "finish", false, "end the trust in the CAs before the current one")
-	cmd.Flags().BoolVar(&leaked, "leaked", false, "with --finish: do not renew certificates of the old CA either")
-	require(cmd, "dir")
 	return cmd
 }

@@ -98,6 +98,9 @@ func (s *Source) Reload() error {
 	return err
 }
 
+// Refresh reads the files again if they have changed, as each handshake does.
+func (s *Source) Refresh() { s.current() }
+
 // ID returns the identity.
 func (s *Source) ID() ID {
 	s.mu.Lock()

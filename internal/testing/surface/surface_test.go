@@ -30,6 +30,7 @@ var documents = map[string]any{
 	"ca init, ca issue":                 view.Certificate{},
 	"ca revoke, ca unrevoke":            view.Revocation{},
 	"ca rotate":                         view.RotatedAuthority{},
+	"ca rotate --finish":                view.FinishedRotation{},
 	"catalog restore, catalog adopt":    view.RestoredCatalog{},
 	"bug-report":                        view.BugReport{},
 	"restore":                           view.RestoredFiles{},

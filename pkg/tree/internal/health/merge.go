@@ -311,6 +311,9 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 			func(e *treev1.Expiry) bool { return !message.ValidText(e.GetKind()) }) {
 			h.Expiries = nil
 		}
+		if keys := h.GetAuthorities(); len(keys.GetIssuers()) > maxNames || len(keys.GetTrusted()) > maxNames {
+			h.Authorities = nil
+		}
 		if len(h.GetPlatforms()) > maxNames || !message.ValidText(h.GetPlatforms()...) {
 			h.Platforms = nil
 		}

@@ -1526,6 +1526,8 @@ type TreeMember struct {
 	ReasonSentence *v1.Sentence `protobuf:"bytes,161,opt,name=reason_sentence,json=reasonSentence,proto3" json:"reason_sentence,omitempty"`
 	// other_troubles are as in SiteHealth.
 	OtherTroubles []*v1.Trouble `protobuf:"bytes,162,rep,name=other_troubles,json=otherTroubles,proto3" json:"other_troubles,omitempty"`
+	// authorities are the certificate authorities that the site uses. Absent if it has no certificate, or if not known.
+	Authorities   *v1.AuthorityKeys `protobuf:"bytes,163,opt,name=authorities,proto3" json:"authorities,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1801,6 +1803,13 @@ func (x *TreeMember) GetReasonSentence() *v1.Sentence {
 func (x *TreeMember) GetOtherTroubles() []*v1.Trouble {
 	if x != nil {
 		return x.OtherTroubles
+	}
+	return nil
+}
+
+func (x *TreeMember) GetAuthorities() *v1.AuthorityKeys {
+	if x != nil {
+		return x.Authorities
 	}
 	return nil
 }
@@ -13591,7 +13600,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\fdisplay_name\x18\x1e \x01(\tR\vdisplayName\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdc\v\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9e\f\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -13632,7 +13641,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x14shares_registry_with\x18\x96\x01 \x03(\tR\x12sharesRegistryWith\x123\n" +
 	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\x12B\n" +
 	"\x0freason_sentence\x18\xa1\x01 \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\x12?\n" +
-	"\x0eother_troubles\x18\xa2\x01 \x03(\v2\x17.fanout.tree.v1.TroubleR\rotherTroubles\"h\n" +
+	"\x0eother_troubles\x18\xa2\x01 \x03(\v2\x17.fanout.tree.v1.TroubleR\rotherTroubles\x12@\n" +
+	"\vauthorities\x18\xa3\x01 \x01(\v2\x1d.fanout.tree.v1.AuthorityKeysR\vauthorities\"h\n" +
 	"\fWhereRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
@@ -14789,25 +14799,26 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*v1.RegistryName)(nil),           // 181: fanout.tree.v1.RegistryName
 	(*v1.Expiry)(nil),                 // 182: fanout.tree.v1.Expiry
 	(*v1.Sentence)(nil),               // 183: fanout.tree.v1.Sentence
-	(*v1.BlobProgress)(nil),           // 184: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 185: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 186: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 187: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 188: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 189: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 190: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),               // 191: fanout.catalog.v1.Episode
-	(*v11.Partial)(nil),               // 192: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 193: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 194: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 195: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 196: fanout.catalog.v1.FreezeException
-	(*v11.JoinToken)(nil),             // 197: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 198: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),           // 199: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),          // 200: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 201: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 202: fanout.transfer.v1.Priority
+	(*v1.AuthorityKeys)(nil),          // 184: fanout.tree.v1.AuthorityKeys
+	(*v1.BlobProgress)(nil),           // 185: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 186: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 187: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 188: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 189: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 190: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 191: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),               // 192: fanout.catalog.v1.Episode
+	(*v11.Partial)(nil),               // 193: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 194: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 195: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 196: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 197: fanout.catalog.v1.FreezeException
+	(*v11.JoinToken)(nil),             // 198: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 199: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),           // 200: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),          // 201: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 202: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 203: fanout.transfer.v1.Priority
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
@@ -14844,303 +14855,304 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	182, // 31: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
 	183, // 32: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
 	171, // 33: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
-	174, // 34: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
-	17,  // 35: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	175, // 36: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	176, // 37: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	177, // 38: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	174, // 39: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	174, // 40: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	171, // 41: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	174, // 42: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	183, // 43: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	174, // 44: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
-	20,  // 45: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
-	17,  // 46: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	171, // 47: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	174, // 48: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
-	23,  // 49: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	176, // 50: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	183, // 51: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	183, // 52: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	174, // 53: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	174, // 54: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	171, // 55: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	184, // 56: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	174, // 57: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	174, // 58: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
-	24,  // 59: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	183, // 60: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	174, // 61: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	174, // 62: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
-	27,  // 63: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	28,  // 64: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	174, // 65: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	174, // 66: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 67: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	185, // 68: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 69: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
-	19,  // 70: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	186, // 71: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
-	17,  // 72: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	52,  // 73: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	187, // 74: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	188, // 75: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
-	34,  // 76: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
-	39,  // 77: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
-	27,  // 78: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	186, // 79: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	189, // 80: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	190, // 81: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	152, // 82: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	174, // 83: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	174, // 84: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	174, // 85: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	174, // 86: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	174, // 87: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	172, // 88: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	191, // 89: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	174, // 90: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	174, // 91: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	174, // 92: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	164, // 93: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	39,  // 94: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	174, // 95: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	174, // 96: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	174, // 97: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	174, // 98: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	174, // 99: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	45,  // 100: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	99,  // 101: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	52,  // 102: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	53,  // 103: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	53,  // 104: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	174, // 105: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	53,  // 106: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	174, // 107: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	59,  // 108: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	58,  // 109: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	174, // 110: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	39,  // 111: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	39,  // 112: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	189, // 113: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	185, // 114: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	185, // 115: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	192, // 116: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	185, // 117: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	82,  // 118: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	83,  // 119: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	84,  // 120: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	85,  // 121: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	93,  // 122: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	165, // 123: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	92,  // 124: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	87,  // 125: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	193, // 126: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	187, // 127: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	100, // 128: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	98,  // 129: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	99,  // 130: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	96,  // 131: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	174, // 132: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	97,  // 133: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	166, // 134: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	174, // 135: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	93,  // 136: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	104, // 137: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	93,  // 138: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	187, // 139: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	174, // 140: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	109, // 141: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	167, // 142: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	108, // 143: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	168, // 144: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	169, // 145: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
-	17,  // 146: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	187, // 147: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	188, // 148: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	188, // 149: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	188, // 150: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	194, // 151: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	194, // 152: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	195, // 153: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	195, // 154: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	195, // 155: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	174, // 156: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	174, // 157: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	174, // 158: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	196, // 159: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	178, // 160: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	170, // 161: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	178, // 162: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	172, // 163: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	172, // 164: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	197, // 165: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	197, // 166: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	198, // 167: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	198, // 168: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	188, // 169: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	142, // 170: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	199, // 171: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	195, // 172: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	144, // 173: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	147, // 174: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	153, // 175: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	114, // 176: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	118, // 177: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	123, // 178: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	150, // 179: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	147, // 180: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	200, // 181: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	200, // 182: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	198, // 183: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	198, // 184: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	201, // 185: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	201, // 186: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	174, // 187: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	159, // 188: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	28,  // 189: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	160, // 190: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	160, // 191: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	161, // 192: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	162, // 193: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	174, // 194: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	201, // 195: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	202, // 196: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	174, // 197: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	174, // 198: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	174, // 199: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	97,  // 200: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	174, // 201: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	8,   // 202: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 203: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	15,  // 204: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	18,  // 205: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	21,  // 206: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	25,  // 207: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	157, // 208: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	139, // 209: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	148, // 210: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	150, // 211: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	141, // 212: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	145, // 213: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	153, // 214: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	155, // 215: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	29,  // 216: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	31,  // 217: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	33,  // 218: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	35,  // 219: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	37,  // 220: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	40,  // 221: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	44,  // 222: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	46,  // 223: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	48,  // 224: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	50,  // 225: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	54,  // 226: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	56,  // 227: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	60,  // 228: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	62,  // 229: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	64,  // 230: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	66,  // 231: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	70,  // 232: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	68,  // 233: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	72,  // 234: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	74,  // 235: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	76,  // 236: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	42,  // 237: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	94,  // 238: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	106, // 239: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	110, // 240: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	112, // 241: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	114, // 242: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	116, // 243: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	118, // 244: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	120, // 245: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	123, // 246: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	125, // 247: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	129, // 248: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	131, // 249: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	133, // 250: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	135, // 251: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	137, // 252: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	127, // 253: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	78,  // 254: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	80,  // 255: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	86,  // 256: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	88,  // 257: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	90,  // 258: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	103, // 259: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	101, // 260: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 261: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 262: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 263: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	10,  // 264: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 265: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	16,  // 266: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	19,  // 267: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	22,  // 268: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	26,  // 269: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	158, // 270: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	140, // 271: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	149, // 272: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	151, // 273: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	143, // 274: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	146, // 275: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	154, // 276: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	156, // 277: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	30,  // 278: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	32,  // 279: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	34,  // 280: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	36,  // 281: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	38,  // 282: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	41,  // 283: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	45,  // 284: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	47,  // 285: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	49,  // 286: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	51,  // 287: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	55,  // 288: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	57,  // 289: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	61,  // 290: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	63,  // 291: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	65,  // 292: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	67,  // 293: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	71,  // 294: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	69,  // 295: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	73,  // 296: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	75,  // 297: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	77,  // 298: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	43,  // 299: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	95,  // 300: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	107, // 301: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	111, // 302: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	113, // 303: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	115, // 304: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	117, // 305: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	119, // 306: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	121, // 307: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	124, // 308: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	126, // 309: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	130, // 310: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	132, // 311: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	134, // 312: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	136, // 313: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	138, // 314: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	128, // 315: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	79,  // 316: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	81,  // 317: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	87,  // 318: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	89,  // 319: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	91,  // 320: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	105, // 321: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	102, // 322: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 323: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 324: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 325: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	264, // [264:326] is the sub-list for method output_type
-	202, // [202:264] is the sub-list for method input_type
-	202, // [202:202] is the sub-list for extension type_name
-	202, // [202:202] is the sub-list for extension extendee
-	0,   // [0:202] is the sub-list for field type_name
+	184, // 34: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	174, // 35: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	17,  // 36: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	175, // 37: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	176, // 38: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	177, // 39: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	174, // 40: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	174, // 41: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	171, // 42: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	174, // 43: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	183, // 44: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	174, // 45: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	20,  // 46: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
+	17,  // 47: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
+	171, // 48: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	174, // 49: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	23,  // 50: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
+	176, // 51: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	183, // 52: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	183, // 53: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	174, // 54: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	174, // 55: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	171, // 56: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	185, // 57: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	174, // 58: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	174, // 59: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	24,  // 60: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
+	183, // 61: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	174, // 62: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	174, // 63: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	27,  // 64: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	28,  // 65: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
+	174, // 66: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	174, // 67: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	13,  // 68: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
+	186, // 69: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 70: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
+	19,  // 71: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
+	187, // 72: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	17,  // 73: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	52,  // 74: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	188, // 75: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	189, // 76: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	34,  // 77: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
+	39,  // 78: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
+	27,  // 79: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	187, // 80: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	190, // 81: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	191, // 82: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	152, // 83: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	174, // 84: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	174, // 85: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	174, // 86: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	174, // 87: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	174, // 88: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	172, // 89: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	192, // 90: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	174, // 91: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	174, // 92: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	174, // 93: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	164, // 94: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	39,  // 95: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	174, // 96: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	174, // 97: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	174, // 98: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	174, // 99: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	174, // 100: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	45,  // 101: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	99,  // 102: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	52,  // 103: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	53,  // 104: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	53,  // 105: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	174, // 106: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	53,  // 107: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	174, // 108: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	59,  // 109: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	58,  // 110: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	174, // 111: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	39,  // 112: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	39,  // 113: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	190, // 114: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	186, // 115: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	186, // 116: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	193, // 117: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	186, // 118: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	82,  // 119: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	83,  // 120: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	84,  // 121: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	85,  // 122: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	93,  // 123: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	165, // 124: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	92,  // 125: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	87,  // 126: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
+	194, // 127: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	188, // 128: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	100, // 129: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	98,  // 130: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	99,  // 131: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	96,  // 132: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	174, // 133: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	97,  // 134: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	166, // 135: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	174, // 136: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	93,  // 137: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	104, // 138: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	93,  // 139: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	188, // 140: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	174, // 141: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	109, // 142: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	167, // 143: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	108, // 144: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	168, // 145: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	169, // 146: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	17,  // 147: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	188, // 148: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	189, // 149: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	189, // 150: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	189, // 151: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	195, // 152: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	195, // 153: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	196, // 154: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	196, // 155: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	196, // 156: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	174, // 157: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	174, // 158: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	174, // 159: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	197, // 160: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	178, // 161: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	170, // 162: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	178, // 163: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	172, // 164: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	172, // 165: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	198, // 166: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	198, // 167: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	199, // 168: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	199, // 169: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	189, // 170: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	142, // 171: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	200, // 172: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	196, // 173: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	144, // 174: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	147, // 175: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	153, // 176: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	114, // 177: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	118, // 178: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	123, // 179: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	150, // 180: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	147, // 181: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	201, // 182: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	201, // 183: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	199, // 184: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	199, // 185: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	202, // 186: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	202, // 187: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	174, // 188: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	159, // 189: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	28,  // 190: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	160, // 191: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	160, // 192: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	161, // 193: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	162, // 194: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	174, // 195: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	202, // 196: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	203, // 197: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	174, // 198: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	174, // 199: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	174, // 200: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	97,  // 201: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	174, // 202: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	8,   // 203: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 204: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	15,  // 205: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	18,  // 206: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	21,  // 207: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	25,  // 208: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	157, // 209: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	139, // 210: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	148, // 211: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	150, // 212: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	141, // 213: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	145, // 214: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	153, // 215: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	155, // 216: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	29,  // 217: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	31,  // 218: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	33,  // 219: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	35,  // 220: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	37,  // 221: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	40,  // 222: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	44,  // 223: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	46,  // 224: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	48,  // 225: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	50,  // 226: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	54,  // 227: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	56,  // 228: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	60,  // 229: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	62,  // 230: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	64,  // 231: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	66,  // 232: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	70,  // 233: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	68,  // 234: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	72,  // 235: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	74,  // 236: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	76,  // 237: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	42,  // 238: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	94,  // 239: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	106, // 240: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	110, // 241: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	112, // 242: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	114, // 243: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	116, // 244: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	118, // 245: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	120, // 246: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	123, // 247: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	125, // 248: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	129, // 249: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	131, // 250: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	133, // 251: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	135, // 252: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	137, // 253: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	127, // 254: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	78,  // 255: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	80,  // 256: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	86,  // 257: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	88,  // 258: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	90,  // 259: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	103, // 260: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	101, // 261: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 262: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 263: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 264: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	10,  // 265: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 266: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	16,  // 267: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	19,  // 268: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	22,  // 269: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	26,  // 270: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	158, // 271: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	140, // 272: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	149, // 273: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	151, // 274: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	143, // 275: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	146, // 276: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	154, // 277: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	156, // 278: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	30,  // 279: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	32,  // 280: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	34,  // 281: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	36,  // 282: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	38,  // 283: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	41,  // 284: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	45,  // 285: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	47,  // 286: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	49,  // 287: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	51,  // 288: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	55,  // 289: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	57,  // 290: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	61,  // 291: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	63,  // 292: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	65,  // 293: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	67,  // 294: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	71,  // 295: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	69,  // 296: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	73,  // 297: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	75,  // 298: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	77,  // 299: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	43,  // 300: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	95,  // 301: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	107, // 302: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	111, // 303: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	113, // 304: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	115, // 305: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	117, // 306: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	119, // 307: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	121, // 308: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	124, // 309: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	126, // 310: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	130, // 311: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	132, // 312: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	134, // 313: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	136, // 314: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	138, // 315: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	128, // 316: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	79,  // 317: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	81,  // 318: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	87,  // 319: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	89,  // 320: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	91,  // 321: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	105, // 322: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	102, // 323: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 324: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 325: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 326: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	265, // [265:327] is the sub-list for method output_type
+	203, // [203:265] is the sub-list for method input_type
+	203, // [203:203] is the sub-list for extension type_name
+	203, // [203:203] is the sub-list for extension extendee
+	0,   // [0:203] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }

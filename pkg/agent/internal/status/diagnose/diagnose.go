@@ -168,6 +168,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks = append(checks, d.checkClocks(ctx)...)
 	checks = append(checks, d.checkCertificates(d.Env.Now())...)
 	checks = append(checks, d.checkAuthority(ctx)...)
+	checks = append(checks, d.checkOldAuthority()...)
 	checks = append(checks, d.checkAccess(), d.checkDisk())
 	checks = append(checks, d.checkLogin(ctx)...)
 	checks = append(checks, d.checkTrust(d.Env.Now())...)

@@ -135,6 +135,7 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		AcceptedMissing: h.GetAcceptedMissing(), AcceptedChanged: h.GetAcceptedChanged(),
 		Since: h.GetStateSince(), RegistryNames: h.GetRegistryNames(), RegistryOpenSince: h.GetRegistryOpenSince(),
 		Faults: h.GetFaults(), Expiries: h.GetExpiries(), ReasonSentence: h.GetReasonSentence(),
+		Authorities: h.GetAuthorities(),
 	}
 	if states.OfSite(h) == states.Degraded { // otherwise they are from before the site fell silent
 		m.OtherTroubles = h.GetOtherTroubles()

@@ -4,6 +4,7 @@ package report
 
 import (
 	"context"
+	"crypto/x509"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -76,6 +77,8 @@ type Health struct {
 	// Only Run uses the rest.
 	measured               time.Time
 	dataDisk, registryDisk *treev1.Disk
+	issuedLeaf             *x509.Certificate // the certificate for which issuers was computed
+	issuers                []uint32
 	starts                 starts
 	last                   sentReport
 	held                   details

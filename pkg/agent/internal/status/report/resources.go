@@ -19,12 +19,16 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 		if r.Config.Registry.Type == "embedded" {
 			r.registryDisk = r.measure(r.registryDisk, r.Config.Registry.Data)
 		}
+		if r.Identity != nil && !r.Config.TLS.Renew {
+			r.Identity.Refresh() // a site with lasting connections has no handshake that would notice new files
+		}
 	}
 	h.Disk, h.RegistryDisk = r.dataDisk, r.registryDisk
 	h.Expiries = r.expiries()
 	if r.Identity != nil {
 		h.CertificateExpires = timestamppb.New(r.Identity.NotAfter())
 		h.CertificateRenews = r.Config.TLS.Renew && r.Issuer.Problem() == ""
+		h.Authorities = r.authorityKeys()
 	}
 }
 

@@ -1,0 +1,177 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/join"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// siteCheckTime is how long `ca rotate --finish` waits for an agent, unless --timeout is set.
+const siteCheckTime = 10 * time.Second
+
+func (a *app) caRotateCommand() *cobra.Command {
+	var dir string
+	var finish, leaked, yes bool
+	cmd := &cobra.Command{
+		Use:   "rotate",
+		Short: "Replace a certificate authority by a new one",
+		Long: `Replace the CA in a directory by a new one. An agent of headquarters that has it in authority.dir
+notices that by itself, and the other members copy it: all sites whose certificates renew themselves get new
+ones within a minute. The old CA stays trusted, so that users and other sites can get theirs.
+
+When all have a new certificate, end the trust in the old CA with --finish. Sites that renew their own
+certificates can still do so after that, if they were offline.
+
+--finish first asks an agent of headquarters about the sites. It refuses if it would cut off a site, or if it
+can't tell, unless you add --yes. It also names the sites that will trust the old CA until you give them ca.crt
+again. It does not know the certificates of users. If no agent is known to use the directory, and none answers,
+it only warns.
+
+If the old key was stolen, add --leaked to --finish. The command then never refuses. Sites that still have an old
+certificate must join again with a new token. Between the two commands, the thief can also obtain the new CA. To
+prevent that, run the second command immediately after the first, and let all sites join again.`,
+		Example: `  fanoutctl ca rotate --dir /etc/fanout/ca
+  fanoutctl ca rotate --dir /etc/fanout/ca --finish`,
+		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			switch {
+			case finish:
+				return a.finishRotation(cmd.Context(), dir, leaked, yes)
+			case leaked:
+				return wrongUsage("--leaked is only for --finish", "First rotate the authority without it.")
+			}
+			if err := identity.RotateCA(dir); err != nil {
+				return err
+			}
+			return a.print(view.RotatedAuthority{SchemaVersion: view.SchemaVersion, Dir: dir})
+		},
+	}
+	cmd.Flags().StringVar(&dir, "dir", "", "directory of the CA (required)")
+	cmd.Flags().BoolVar(&finish, "finish", false, "end the trust in the CAs before the current one")
+	cmd.Flags().BoolVar(&leaked, "leaked", false, "with --finish: do not renew certificates of the old CA either")
+	cmd.Flags().BoolVar(&yes, "yes", false, "with --finish: go ahead even if sites may be cut off")
+	require(cmd, "dir")
+	return cmd
+}
+
+// finishRotation ends the trust in the old authorities, if that cuts off no site. A leaked key must go in any case.
+func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) error {
+	authority, err := identity.LoadAuthority(dir, "")
+	if err != nil {
+		return err
+	}
+	end := retirementOf(authority, leaked)
+	if len(end.old) == 0 {
+		return &advice.Problem{What: dir + " has no authority but the current one",
+			Hint: "To see whether a site still trusts an earlier one, run: fanoutctl doctor SITE"}
+	}
+	// The sites must be checked if the user has chosen an agent, or if one is known to use the directory.
+	mustCheck := a.flags.server != "" || a.flags.context != ""
+	if socket := socketOfIssuer(dir); socket != "" && !mustCheck {
+		a.flags.server, mustCheck = "unix:"+socket, true
+	}
+	goAhead := yes || leaked
+	sites, err := a.checkSites(ctx, end)
+	switch {
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case err != nil && mustCheck && !goAhead:
+		return &advice.Problem{What: "can't tell which sites would be cut off: " + err.Error(),
+			Hint: "Nothing was changed. Start the agent, or name another one of headquarters with --server. To finish anyway, use --yes."}
+	case err != nil:
+		fmt.Fprintln(a.stderr, "Warning: the sites were not checked: "+screen.Clean(err.Error())+"\n"+
+			"A site that does not renew its certificate needs one from the new CA, and the new ca.crt.")
+	case len(sites.CutOff)+len(sites.Unknown) > 0 && !goAhead:
+		return refuseToFinish(dir, sites)
+	}
+	if err := identity.RetireCA(dir, leaked); err != nil {
+		return err
+	}
+	return a.print(view.FinishedRotation{
+		RotatedAuthority: view.RotatedAuthority{SchemaVersion: view.SchemaVersion, Dir: dir, Finished: true},
+		Checked:          err == nil, RotationSites: sites})
+}
+
+// socketOfIssuer returns the socket of the agent whose configuration is beside the directory of an authority and names it,
+// as init and join write it. It returns "" if there is none.
+func socketOfIssuer(dir string) string {
+	if err := files.Abs(&dir); err != nil {
+		return ""
+	}
+	file := filepath.Join(filepath.Dir(dir), join.ConfigFile)
+	text, err := files.ReadFile(file)
+	if err != nil {
+		return ""
+	}
+	cfg, err := config.Parse(file, text, os.LookupEnv)
+	if err != nil || filepath.Clean(cfg.Authority.Dir) != dir {
+		return ""
+	}
+	return cfg.Fabric.Socket
+}
+
+// checkSites asks an agent of headquarters what the end of the old authorities means for the sites.
+func (a *app) checkSites(ctx context.Context, end retirement) (view.RotationSites, error) {
+	if a.flags.timeout == 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, siteCheckTime, fmt.Errorf("no agent answered within %s", siteCheckTime))
+		defer cancel()
+	}
+	var tree *adminv1.TreeResponse
+	err := a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+		return client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{}, func(r *adminv1.TreeResponse) error {
+			tree = r
+			return nil
+		})
+	})
+	isHeadquarters := func(g *adminv1.TreeGroup) bool { return g.GetTier() == 0 }
+	switch {
+	case err != nil:
+		return view.RotationSites{}, err
+	case tree.GetNoRoot() != "":
+		return view.RotationSites{}, errors.New("the agent knows only itself: " + tree.GetNoRoot())
+	case !slices.ContainsFunc(tree.GetGroups(), isHeadquarters):
+		return view.RotationSites{}, errors.New("the agent is not at headquarters, so it knows only some sites")
+	case !end.concerns(tree):
+		return view.RotationSites{}, errors.New("the agent is of a fabric that does not use this CA")
+	}
+	return end.sitesOf(tree), nil
+}
+
+// refuseToFinish names the sites that keep a rotation from finishing, and what to do.
+func refuseToFinish(dir string, sites view.RotationSites) error {
+	var what, hint []string
+	if len(sites.CutOff) > 0 {
+		what = append(what, "these sites would be cut off, because they have no certificate of the new CA and can't renew theirs: "+
+			sites.CutOff.String())
+		first := sites.CutOff[0]
+		hint = append(hint, "Give each a new certificate, with the --dns and --ip of its old one. For example, copy the files from this command to the site:",
+			screen.Clean(fmt.Sprintf("  fanoutctl ca issue --ca-dir %s --group %s --site %[3]s --out %[3]s",
+				phrase.ShellQuote(dir), phrase.ShellQuote(first.Group), phrase.ShellQuote(first.Site))))
+	}
+	if len(sites.Unknown) > 0 {
+		what = append(what, "these sites may be cut off, because they have not reported which CA their certificates are from: "+
+			sites.Unknown.String())
+		hint = append(hint, "A site reports its CA when it is online, unless its agent is older. Wait for it, upgrade it, or check its tls.crt yourself.")
+	}
+	return &advice.Problem{What: strings.Join(what, "\n"),
+		Hint: "Nothing was changed.\n" + strings.Join(hint, "\n") + "\nThen run the command again. To finish anyway, use --yes."}
+}

@@ -1,0 +1,34 @@
+// Package keyid shortens the key IDs of certificate authorities for the reports of sites. A short ID tells the
+// authorities of a fabric apart. It must not decide whom to trust.
+package keyid
+
+import (
+	"crypto/x509"
+	"encoding/binary"
+	"slices"
+)
+
+// Short returns the first four bytes of a key ID.
+func Short(id []byte) uint32 {
+	var first [4]byte
+	copy(first[:], id)
+	return binary.BigEndian.Uint32(first[:])
+}
+
+// Subjects returns the short IDs of the certificates' own keys, sorted, and each once.
+func Subjects(certs []*x509.Certificate) []uint32 {
+	return each(certs, func(c *x509.Certificate) []byte { return c.SubjectKeyId })
+}
+
+// Issuers returns the short IDs of the keys that have signed the certificates, sorted, and each once.
+func Issuers(certs []*x509.Certificate) []uint32 {
+	return each(certs, func(c *x509.Certificate) []byte { return c.AuthorityKeyId })
+}
+
+func each(certs []*x509.Certificate, id func(*x509.Certificate) []byte) (out []uint32) {
+	for _, c := range certs {
+		out = append(out, Short(id(c)))
+	}
+	slices.Sort(out)
+	return slices.Compact(out)
+}

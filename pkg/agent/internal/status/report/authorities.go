@@ -1,0 +1,22 @@
+package report
+
+import (
+	"crypto/x509"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/keyid"
+	"github.com/fanout-io/fanout/pkg/join"
+)
+
+// authorityKeys returns the authorities that have issued the site's certificate, and those that it trusts.
+func (r *Health) authorityKeys() *treev1.AuthorityKeys {
+	if cert := r.Identity.Certificate(); cert.Leaf != r.issuedLeaf { // the chain is parsed once, not for each report
+		chain, err := join.ParseChain(cert.Certificate)
+		if err != nil {
+			chain = []*x509.Certificate{cert.Leaf}
+		}
+		r.issuedLeaf, r.issuers = cert.Leaf, keyid.Issuers(chain)
+	}
+	return &treev1.AuthorityKeys{Issuers: r.issuers, Trusted: keyid.Subjects(r.Identity.Authorities())}
+}
