@@ -256,9 +256,10 @@ func TestEmbedded_ChangedUsers(t *testing.T) {
 func TestEmbedded_Challenge(t *testing.T) {
 	t.Parallel()
 	file := users(t, filepath.Join(t.TempDir(), "users"), "alice", "secret")
-	ask := func(e *registry.Embedded, method, path string) *http.Response {
+	ask := func(e *registry.Embedded, method, path, authorization string) *http.Response {
 		req, err := http.NewRequestWithContext(t.Context(), method, e.URL()+path, http.NoBody)
 		must(t, err)
+		req.Header.Set("Authorization", authorization)
 		req.Header.Set("X-Forwarded-Proto", "https")
 		req.Header.Set("X-Forwarded-Host", "registry.example.com")
 		resp, err := http.DefaultClient.Do(req)
@@ -280,18 +281,22 @@ func TestEmbedded_Challenge(t *testing.T) {
 		{closed, "GET", "/v2/app/web/tags/list", 401, `Basic realm="fanout"`},
 		{closed, "GET", "/token", 401, `Basic realm="fanout"`},
 		{readable, "GET", "/v2/", 401, bearer},
-		{readable, "POST", "/v2/app/web/blobs/uploads/", 401, bearer + `,scope="repository:app/web:pull,push"`},
-		{readable, "DELETE", "/v2/app/web/manifests/1", 401, bearer + `,scope="repository:app/web:pull,push"`},
-		{readable, "GET", "/v2/app/web/tags/list", 401, bearer + `,scope="repository:app/web:pull"`},
+		{readable, "POST", "/v2/app/web/blobs/uploads/", 401, `Basic realm="fanout"`},
+		{readable, "DELETE", "/v2/app/web/manifests/1", 401, `Basic realm="fanout"`},
+		{readable, "GET", "/v2/app/web/tags/list", 404, ""},
 		{readable, "GET", "/token", 200, ""},
 		{readable, "POST", "/token", 405, ""},
 		{pullOnly, "GET", "/v2/", 200, ""},
 		{pullOnly, "POST", "/v2/app/web/blobs/uploads/", 403, ""},
 	} {
-		resp := ask(tt.e, tt.method, tt.path)
+		resp := ask(tt.e, tt.method, tt.path, "")
 		if got := resp.Header.Get("WWW-Authenticate"); resp.StatusCode != tt.status || got != tt.challenge {
 			t.Errorf("%s %s: %d %s, want %d %s", tt.method, tt.path, resp.StatusCode, got, tt.status, tt.challenge)
 		}
+	}
+	resp := ask(readable, "POST", "/v2/app/web/blobs/uploads/", "Bearer anonymous")
+	if got := resp.Header.Get("WWW-Authenticate"); got != bearer+`,scope="repository:app/web:pull,push"` {
+		t.Errorf("a client with a token gets the challenge %s", got)
 	}
 }
 

@@ -27,6 +27,10 @@ type Auth struct {
 // With passwords alone it asks for Basic authentication. After that, docker refuses to pull without a password.
 // Without being asked, it never sends one for a push. So with anonymous pulls, clients are asked for a token, which
 // they also get without a password.
+//
+// That concerns only clients that begin at /v2/. containerd and its like begin at a repository, and send a password when
+// a request is refused. They need no token, and get none: Docker with containerd's image store can fail to fetch one,
+// because some versions ignore the CA in certs.d for that request.
 type gate struct {
 	Auth
 	users  *files.Reloaded[*htpasswd.Users] // nil: no passwords
@@ -81,7 +85,7 @@ func (g *gate) givesTokens() bool { return g.users != nil && g.AnonymousPull }
 // check returns why a request is not allowed.
 func (g *gate) check(r *http.Request) error {
 	// A node sends the login of headquarters to its mirror, too. Clients test a login at /v2/, so it counts there.
-	if g.AnonymousPull && !isPush(r) && repositoryOf(r) != "" && r.Header.Get("Authorization") != "" {
+	if g.AnonymousPull && !isPush(r) && repositoryOf(r) != "" {
 		return nil
 	}
 	user, anonymous, err := g.login(r)
@@ -117,8 +121,8 @@ func (g *gate) login(r *http.Request) (user, anonymous bool, err error) {
 	if name, password, ok := r.BasicAuth(); ok {
 		return g.verify(r, name, password)
 	}
-	kind, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
-	if !strings.EqualFold(kind, "Bearer") {
+	token, ok := bearerToken(r)
+	if !ok {
 		return false, false, nil
 	}
 	if token == anonymousToken {
@@ -160,7 +164,7 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, err error) {
 		w.Header().Set("Retry-After", "5")
 	case g.users == nil: // a password would not help
 		status, code = http.StatusForbidden, "DENIED"
-	case g.givesTokens() && r.URL.Path != tokenPath:
+	case g.givesTokens() && expectsToken(r):
 		w.Header().Set("WWW-Authenticate", bearerChallenge(r, err))
 	default:
 		w.Header().Set("WWW-Authenticate", `Basic realm="fanout"`)
@@ -173,6 +177,17 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, err error) {
 		Message string `json:"message"`
 	}
 	_ = json.NewEncoder(w).Encode(map[string]any{"errors": []refusal{{code, err.Error()}}})
+}
+
+// expectsToken reports whether a refused client has a token already, or is asking how to log in.
+func expectsToken(r *http.Request) bool {
+	_, hasToken := bearerToken(r)
+	return r.URL.Path != tokenPath && (hasToken || repositoryOf(r) == "")
+}
+
+func bearerToken(r *http.Request) (token string, ok bool) {
+	kind, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	return token, strings.EqualFold(kind, "Bearer")
 }
 
 // bearerChallenge says where to get a token, and for what.
