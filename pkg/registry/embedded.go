@@ -44,6 +44,9 @@ type EmbeddedConfig struct {
 	// Private, if set, is a repository that only clients of Embedded.Client can see and use. Other clients then
 	// also don't see hold tags in the lists of other repositories.
 	Private string
+	// Group, if set, is the group of its site. It then serves that group's probe: an empty image, by which a node
+	// finds out where its pulls go.
+	Group string
 	// WhyMissing, if set, returns why the registry lacks a tag, in one line, or "". Every client that may pull from
 	// the repository gets that text in its error. It must not block.
 	WhyMissing func(repo, tag string) string
@@ -106,7 +109,7 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 		return nil, fmt.Errorf("embedded registry: no directory: %w", ErrInvalid)
 	}
 	inner := embedded.Config{
-		Dir: cfg.Dir, Listen: cfg.Listen, Listener: cfg.Listener,
+		Dir: cfg.Dir, Listen: cfg.Listen, Listener: cfg.Listener, Group: cfg.Group,
 		HookURL: cfg.HookURL, Notify: cfg.Notify, HookSecret: cfg.HookSecret,
 		Collect: cfg.Collect, Grace: cfg.Grace, Keep: cfg.Keep, Forget: cfg.Forget,
 		KeepPrevious: cfg.KeepPrevious, Private: cfg.Private, WhyMissing: cfg.WhyMissing, Admit: cfg.Admit,

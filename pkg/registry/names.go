@@ -1,6 +1,8 @@
 package registry
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -96,6 +98,12 @@ const (
 	ScratchRepository = "fanout/doctor"
 	HeldRepository    = "fanout/held"
 )
+
+// MarkerTag returns the tag of a site's marker in MarkerRepository.
+func MarkerTag(site string) string {
+	sum := sha256.Sum256([]byte(site))
+	return "site-" + hex.EncodeToString(sum[:])[:16]
+}
 
 // HoldPrefix is the prefix of every hold tag.
 const HoldPrefix = oci.HoldPrefix

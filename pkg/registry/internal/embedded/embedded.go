@@ -46,6 +46,7 @@ type Config struct {
 	Collected      func(Collection, error)
 	KeepPrevious   func() time.Duration
 	Private        string
+	Group          string
 	WhyMissing     func(repo, tag string) string
 	Admit          func(ctx context.Context, bytes int64, own bool) error
 	// LeftOut returns the digests in an index that a repository need not have. It may be nil.
@@ -194,6 +195,7 @@ func (e *Registry) Run(ctx context.Context) error {
 		hooks.run(hookCtx)
 	}()
 	handler := private(e.cfg.Private).guard(e.admit(e.explain(e.heal(e.garbage.guard(hooks.watch(app))))))
+	handler = e.serveProbe(handler)
 	if e.gate != nil {
 		handler = e.gate.wrap(handler)
 	}

@@ -2,8 +2,6 @@ package history
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -55,10 +53,7 @@ type Marker struct {
 }
 
 // MarkerTag returns the tag of a site's marker.
-func MarkerTag(site string) string {
-	sum := sha256.Sum256([]byte(site))
-	return "site-" + hex.EncodeToString(sum[:])[:16]
-}
+func MarkerTag(site string) string { return registry.MarkerTag(site) }
 
 // MarkerKey is the key in the store of the Counts.
 const MarkerKey = "marker"

@@ -1,0 +1,40 @@
+package view
+
+import "slices"
+
+// Node is the document of `node check`.
+type Node struct {
+	SchemaVersion int         `json:"schemaVersion"`
+	Checks        []NodeCheck `json:"checks"`
+}
+
+// NodeCheck is the result of one check of a node's container runtime.
+type NodeCheck struct {
+	Runtime string `json:"runtime"`
+	Check
+	// Cause is a word for what is wrong; empty: nothing is. More may be added.
+	Cause string `json:"cause,omitempty"`
+}
+
+// Failed reports whether a check has failed.
+func (n *Node) Failed() bool {
+	return slices.ContainsFunc(n.Checks, func(c NodeCheck) bool { return c.State == CheckFail })
+}
+
+// Text returns one line for each check, then the errors, and then what to do.
+func (n *Node) Text(s Style) string {
+	var rows [][]cell
+	var todo todos
+	errors := ""
+	for _, c := range n.Checks {
+		rows = append(rows, []cell{plain(c.Runtime), plain(c.Name), {text: c.State, color: checkColor(c.State)}, plain(c.Detail)})
+		todo.add(c.Runtime+", "+c.Name, c.Mend)
+		if c.Error != "" {
+			errors += Clean(c.Runtime+", "+c.Name+": "+c.Error) + "\n"
+		}
+	}
+	if errors != "" {
+		errors = "\n" + s.paint(bold, "Errors") + "\n" + errors
+	}
+	return table(s, []string{"RUNTIME", "CHECK", "STATE", "DETAIL"}, rows) + errors + todo.text(s, 0)
+}
