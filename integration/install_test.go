@@ -126,6 +126,31 @@ func (h *host) pulls(ref string) {
 	}
 }
 
+// containerdConfig lets containerd pull for Kubernetes, on any file system.
+const containerdConfig = `version = 2
+disabled_plugins = ["io.containerd.internal.v1.opt"]
+[plugins."io.containerd.grpc.v1.cri".containerd]
+snapshotter = "native"
+[plugins."io.containerd.grpc.v1.cri".registry]
+config_path = "/etc/containerd/certs.d"
+`
+
+// passesCheck checks that "node check" sees containerd and Podman pull some names from a group, and leaves no image.
+func (h *host) passesCheck(group string, names ...string) {
+	h.t.Helper()
+	out := h.run("fanoutctl node check")
+	for _, program := range []string{"containerd", "podman"} {
+		for _, name := range names {
+			if !regexp.MustCompile(program + " +pull " + name + " +ok +comes from " + group + "\n").MatchString(out) {
+				h.t.Errorf("%s does not pull %s from %s:\n%s", program, name, group, out)
+			}
+		}
+	}
+	if left := h.run("ctr -n k8s.io images ls -q"); left != "" || strings.Contains(h.run("podman images"), "probe") {
+		h.t.Errorf("the check has left an image: %s", left)
+	}
+}
+
 // TestInstall_ReadmeOnHosts_Long follows README.md on separate hosts, with Podman in place of Docker. Its commands make three
 // sites with certificates, roles and signed records. A node then pulls headquarters' names from its own site.
 func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
@@ -157,9 +182,10 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 		hq.run(line)
 	}
 	node := net.host("node").withPodman()
-	node.add("etc/containerd/config.toml", "version = 2\ndisabled_plugins = ['io.containerd.grpc.v1.cri', 'io.containerd.internal.v1.opt']\n")
+	node.add("etc/containerd/config.toml", containerdConfig)
 	node.leave("containerd")
 	node.prints("ctr version", "Server")
+	node.fails("fanoutctl node check", "not set up as a node")
 	setUp := func() { // as ssh does
 		t.Helper()
 		node.add("root/nodes.sh", hq.run("cat nodes.sh"))
@@ -174,6 +200,7 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 		t.Helper()
 		hq.run("ip link set eth0 down")
 		node.pulls("team/app:1")
+		node.passesCheck("hq/guangdong", hqRegistry)
 		hq.run("ip link set eth0 up")
 		hq.prints("fanoutctl tree", "3 sites: 3 synced")
 	}
@@ -187,6 +214,7 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 	node.run(ctrPull + "docker.io/library/cache:7")
 	node.run(podmanPull + "docker.io/library/cache:7")
 	node.fails(ctrPull+"docker.io/library/other:1", "gd-a|not found")
+	node.passesCheck("hq/guangdong", hqRegistry, "docker.io")
 
 	hq.run("fanoutctl ca rotate --dir /etc/fanout/ca") // all sites renew their certificates
 	for _, h := range sites {
@@ -208,6 +236,12 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 	hq.run("fanoutctl promote prod/web:2 --yes --wait")
 	node.pulls("prod/web:2")
 
+	// With the usual mirror setting, the node would have got the release early. The check finds that.
+	const hostsFile = "/etc/containerd/certs.d/" + hqRegistry + "/hosts.toml"
+	node.run("sed -i '/^server/s/gd.example/hq.example/' " + hostsFile)
+	node.fails("fanoutctl node check -o json", `"cause": "fallback"`)
+	setUp()
+
 	// A city stores images under other names, and gets only some. A person sets up the node for it, on the node itself.
 	sz := net.host("sz-a")
 	sz.add("root/sz.yaml", `{subscribe: {repositories: ["team/**"]}, registry: {names: [{match: "**", as: "mirror/**"}]}}`)
@@ -225,6 +259,7 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 	}
 	mirror("")
 	node.pulls("team/app:1")
+	node.passesCheck("hq/guangdong/sz", hqRegistry)
 	node.fails(ctrPull+release, "subscribe")
 	node.fails(podmanPull+release, "subscribe")
 	mirror(" --parent")

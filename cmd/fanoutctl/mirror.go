@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -39,7 +38,9 @@ Nodes never fall back to headquarters, because that would bypass waves, freezes 
 --script prints a shell script that writes the files on a node. --dir writes them below a directory that
 stands for / on a node. Both replace only files that this command wrote.
 
---name HOST=PROJECT adds a foreign registry, whose images headquarters keeps in a project.`,
+--name HOST=PROJECT adds a foreign registry, whose images headquarters keeps in a project.
+
+A runtime can ignore the files without a message. To find that out, run "fanoutctl node check" on the node.`,
 		Example: `  fanoutctl mirror sz-a --runtime containerd
   fanoutctl mirror sz-a --runtime k3s --script | ssh root@node1 sh
   fanoutctl mirror sz-a --runtime containerd --name docker.io=hub --dir sz-nodes
@@ -47,7 +48,7 @@ stands for / on a node. Both replace only files that this command wrote.
 		Args: args(1, 1, "one SITE"), ValidArgsFunction: a.completeSites(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.Site = args[0]; !slices.Contains(mirror.Runtimes(), o.Runtime) {
-				return wrongUsage(fmt.Sprintf("--runtime %q is not known", o.Runtime), "Use one of "+runtimes+".")
+				return unknownRuntime(o.Runtime)
 			}
 			if script && (dir != "" || cmd.Flags().Changed("output")) {
 				return wrongUsage("--script prints only the script", "Leave out --dir and --output.")

@@ -84,7 +84,7 @@ func (a *app) commands() []commandGroup {
 		{"Administration Commands:", []*cobra.Command{
 			a.initCommand(), a.memberCommand(), a.groupCommand(), a.backupCommand(), a.restoreCommand(), a.catalogCommand(),
 			a.epochCommand(), a.accessCommand(), a.auditCommand(), a.tokenCommand(), a.caCommand(), a.trustCommand(), a.harborCommand(),
-			a.seedCommand(), a.mirrorCommand(), a.clockCommand(), a.budgetCommand(),
+			a.seedCommand(), a.mirrorCommand(), a.nodeCommand(), a.clockCommand(), a.budgetCommand(),
 		}},
 	}
 }

@@ -28,6 +28,7 @@ type Source struct {
 	Site string `json:"site"`
 	URL  string `json:"url"`
 
+	group     string
 	host      string // with its port
 	embedded  bool
 	rules     []rename.Rule

@@ -12,10 +12,13 @@ import (
 // authorityFile has the certificate authorities. Podman and CRI-O read each file whose name ends with .crt.
 const authorityFile = "fanout-ca.crt"
 
+// ContainerdDir has the files for containerd. Its config_path must name it.
+const ContainerdDir = "/etc/containerd/certs.d"
+
 // runtimes add the files and the steps of each runtime.
 var runtimes = map[string]func(*Mirror){
 	"containerd": func(m *Mirror) {
-		m.hostsFiles("/etc/containerd/certs.d")
+		m.hostsFiles(ContainerdDir)
 		m.Steps = []string{`containerd reads them at each pull if "containerd config dump" shows
 config_path = "/etc/containerd/certs.d" for its registries. Otherwise it pulls
 from headquarters: set that in /etc/containerd/config.toml, and restart it.

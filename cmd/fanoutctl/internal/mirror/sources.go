@@ -70,7 +70,8 @@ func New(tree []*adminv1.TreeGroup, o Options) (*Mirror, error) {
 	if slices.ContainsFunc(m.Sources, func(s Source) bool { return !s.embedded }) {
 		m.Steps = append(m.Steps, "Private projects need a login at the site's registry: see docs/clusters.md.")
 	}
-	return m, nil
+	m.Steps = append(m.Steps, "To see whether a node pulls from its site, run there: fanoutctl node check")
+	return m, m.addSetup(own.GetGroup())
 }
 
 // addGroup adds the registries of a group, first that of the chosen site.
@@ -89,7 +90,7 @@ func (m *Mirror) addGroup(g *adminv1.TreeGroup, o Options) error {
 			m.warn("%s is left out, because no address is known at which nodes reach its registry", member.GetSite())
 			continue
 		}
-		if err := m.addSite(member, urls[0], o); err != nil {
+		if err := m.addSite(g.GetGroup(), member, urls[0], o); err != nil {
 			return fmt.Errorf("the registry of %s: %w", member.GetSite(), err)
 		}
 		found = true
@@ -102,12 +103,15 @@ func (m *Mirror) addGroup(g *adminv1.TreeGroup, o Options) error {
 	return nil
 }
 
-func (m *Mirror) addSite(member *adminv1.TreeMember, address string, o Options) error {
+func (m *Mirror) addSite(group string, member *adminv1.TreeMember, address string, o Options) error {
 	u, err := parseAddress(address)
 	if err != nil || slices.ContainsFunc(m.Sources, func(s Source) bool { return s.host == u.Host }) { // members can share one
 		return err
 	}
-	s := Source{Site: member.GetSite(), URL: u.Scheme + "://" + u.Host, host: u.Host, embedded: member.GetRegistryType() == "embedded"}
+	s := Source{
+		Site: member.GetSite(), URL: u.Scheme + "://" + u.Host,
+		group: group, host: u.Host, embedded: member.GetRegistryType() == "embedded",
+	}
 	for _, r := range member.GetRegistryNames() {
 		s.rules = append(s.rules, rename.Rule{Match: r.GetMatch(), As: r.GetAs()})
 	}

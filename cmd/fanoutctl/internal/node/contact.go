@@ -1,0 +1,141 @@
+package node
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
+	"github.com/fanout-io/fanout/internal/clock"
+	"github.com/fanout-io/fanout/internal/files"
+)
+
+// contact is the result of a request to a registry. A usable one may still have a problem that will matter later.
+type contact struct {
+	usable  bool
+	problem *problem
+}
+
+func (c *checker) contactAll(ctx context.Context) []contact {
+	contacts := make([]contact, len(c.setup.Registries))
+	var all sync.WaitGroup
+	for i, r := range c.setup.Registries {
+		all.Go(func() { contacts[i] = c.contact(ctx, r) })
+	}
+	all.Wait()
+	return contacts
+}
+
+// contact connects to a registry as the runtime would.
+func (c *checker) contact(ctx context.Context, r mirror.Registry) contact {
+	roots, err := c.authorities(r)
+	if err != nil {
+		return contact{problem: &problem{cause: "ca", detail: "the CA of " + r.URL + " can't be read", fix: setUpAgain, err: err}}
+	}
+	resp, err := ping(ctx, r.URL)
+	if err != nil {
+		return contact{problem: unreachable(r, err)}
+	}
+	now := c.now()
+	siteNow, err := http.ParseTime(resp.Header.Get("Date"))
+	if err != nil {
+		siteNow = now
+	}
+	if resp.TLS != nil {
+		if p := verify(resp.TLS.PeerCertificates, resp.Request.URL.Hostname(), roots, now, siteNow); p != nil {
+			return contact{problem: p}
+		}
+	}
+	if resp.StatusCode >= http.StatusInternalServerError || resp.StatusCode == http.StatusNotFound {
+		return contact{problem: &problem{cause: "no-answer", fix: "run: fanoutctl doctor " + r.Site,
+			detail: fmt.Sprintf("%s/v2/ answers with the status %d", r.URL, resp.StatusCode)}}
+	}
+	if now.Sub(siteNow).Abs() > clock.Tolerance {
+		return contact{usable: true, problem: wrongClock(now, siteNow, "so it may refuse a later certificate of the site")}
+	}
+	return contact{usable: true}
+}
+
+// authorities returns those of the system together with those for a registry.
+func (c *checker) authorities(r mirror.Registry) (*x509.CertPool, error) {
+	roots, err := x509.SystemCertPool()
+	if err != nil {
+		roots = x509.NewCertPool()
+	}
+	if r.CA == "" {
+		return roots, nil
+	}
+	data, err := files.ReadFile(filepath.Join(c.root, r.CA))
+	if err == nil && !roots.AppendCertsFromPEM(data) {
+		err = fmt.Errorf("%s has no certificate", r.CA)
+	}
+	return roots, err
+}
+
+// ping returns the head of a registry's answer. It accepts any certificate, because the site's time is needed to explain a
+// refusal. It sends nothing secret, and the caller verifies the certificate.
+func ping(ctx context.Context, url string) (*http.Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url+"/v2/", nil)
+	if err != nil {
+		return nil, err
+	}
+	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return nil, err
+	}
+	return resp, resp.Body.Close()
+}
+
+func unreachable(r mirror.Registry, err error) *problem {
+	if lookup := new(net.DNSError); errors.As(err, &lookup) {
+		return &problem{cause: "dns", detail: "this node can't resolve " + lookup.Name, err: err,
+			fix: "add " + lookup.Name + " to /etc/hosts, or to a DNS server at the site"}
+	}
+	return &problem{cause: "no-answer", detail: r.URL + " does not answer", err: err,
+		fix: "start the registry of " + r.Site + ", or open its port for this node"}
+}
+
+// verify returns why a node refuses a chain of certificates; nil: it does not.
+func verify(chain []*x509.Certificate, host string, roots *x509.CertPool, now, siteNow time.Time) *problem {
+	at := func(t time.Time) error {
+		o := x509.VerifyOptions{DNSName: host, Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: t}
+		for _, cert := range chain[1:] {
+			o.Intermediates.AddCert(cert)
+		}
+		_, err := chain[0].Verify(o)
+		return err
+	}
+	if at(now) == nil {
+		return nil
+	}
+	err := at(siteNow)
+	var invalid x509.CertificateInvalidError
+	switch {
+	case err == nil:
+		return wrongClock(now, siteNow, "so it refuses the site's certificate")
+	case errors.As(err, &x509.HostnameError{}):
+		return &problem{cause: "certificate", detail: "the site's certificate is not for " + host, err: err,
+			fix: "give the site a certificate for that host, or set up the node with another --address"}
+	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
+		return &problem{cause: "certificate", detail: "the certificate of " + host + " is not valid at this time", err: err,
+			fix: "check the site's clock, and renew its certificate"}
+	}
+	return &problem{cause: "ca", detail: "this node does not trust the CA of " + host, fix: setUpAgain, err: err}
+}
+
+func wrongClock(now, siteNow time.Time, consequence string) *problem {
+	const layout = "2006-01-02 15:04Z"
+	return &problem{cause: "clock", fix: "set the clock that is wrong, and keep it right with NTP",
+		detail: fmt.Sprintf("this node's clock shows %s and the site's %s, %s",
+			now.UTC().Format(layout), siteNow.UTC().Format(layout), consequence)}
+}

@@ -1,0 +1,80 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/BurntSushi/toml"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
+)
+
+// containerd knows the traps in containerd's configuration.
+type containerd struct {
+	cri
+	config string // empty: the usual file
+}
+
+func (c containerd) inspect(ctx context.Context) (*problem, error) {
+	_, err := c.cri.inspect(ctx)
+	file := cmp.Or(c.config, "/etc/containerd/config.toml")
+	// Version 2 does not show these settings through the CRI. The dump has the file's imports and the defaults.
+	dump, dumpErr := output(ctx, "containerd", "--config", file, "config", "dump")
+	if dumpErr != nil {
+		return nil, err // it may not be in PATH, and the pulls decide anyway
+	}
+	return containerdTrap(dump, file), err
+}
+
+// The plugins that pull images for the kubelet, in containerd 1 and 2.
+const (
+	imagePlugin1 = "io.containerd.grpc.v1.cri"
+	imagePlugin2 = "io.containerd.cri.v1.images"
+)
+
+// containerdTrap returns why a configuration keeps containerd from reading the node's files; nil: nothing is known.
+func containerdTrap(dump []byte, file string) *problem {
+	var config struct {
+		Disabled []string `toml:"disabled_plugins"`
+		Plugins  map[string]struct {
+			Registry struct {
+				ConfigPath string `toml:"config_path"`
+				Mirrors    map[string]any
+			}
+		}
+	}
+	if toml.Unmarshal(dump, &config) != nil {
+		return nil
+	}
+	plugin := imagePlugin1
+	_, isVersion2 := config.Plugins[imagePlugin2]
+	if isVersion2 {
+		plugin = imagePlugin2
+	}
+	settings := config.Plugins[plugin].Registry
+	dirs := strings.Split(settings.ConfigPath, ":")
+	isOurs := func(dir string) bool { return path.Clean(dir) == mirror.ContainerdDir }
+	isCRI := func(name string) bool { return name == "cri" || name == imagePlugin1 || name == plugin }
+	setPath := fmt.Sprintf("set config_path = %q for the registries in %s, and restart containerd", mirror.ContainerdDir, file)
+	switch {
+	case slices.ContainsFunc(config.Disabled, isCRI):
+		return &problem{cause: "cri-disabled", detail: "containerd's plugin for Kubernetes is disabled",
+			fix: "remove it from disabled_plugins in " + file + ", and restart containerd"}
+	case len(settings.Mirrors) > 0:
+		return &problem{cause: "registry-mirrors", fix: "remove registry.mirrors, " + setPath,
+			detail: "containerd has registry.mirrors, which can't be combined with the files in config_path"}
+	case settings.ConfigPath == "":
+		return &problem{cause: "config-path", detail: "containerd has no config_path, so it can ignore the files", fix: setPath}
+	case !slices.ContainsFunc(dirs, isOurs):
+		return &problem{cause: "config-path", fix: setPath,
+			detail: fmt.Sprintf("containerd's config_path is %s, but the files are in %s", settings.ConfigPath, mirror.ContainerdDir)}
+	case isVersion2 && len(dirs) > 1:
+		return &problem{cause: "config-path-colon", fix: setPath,
+			detail: "containerd's config_path is a list with a colon, which version 2.2 can ignore"}
+	}
+	return nil
+}

@@ -1,0 +1,186 @@
+// Package node checks whether a node's container runtime pulls from the node's site.
+//
+// A pull decides. The runtime is asked for an image under each name that "fanoutctl mirror" has set up, and only the
+// node's group has that image. It is also asked for an image that only headquarters has, and must not get that. The
+// other checks explain a failure: the files, a connection of our own to each registry, and the runtime's settings.
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+const (
+	// askTime is how long a registry or a runtime may take for an answer.
+	askTime = 10 * time.Second
+	// pullTime is how long a pull may take. It is enough for a runtime that skips a dead machine by dial_timeout.
+	pullTime = 45 * time.Second
+)
+
+// Options say what is checked, and how.
+type Options struct {
+	// Runtime is one of mirror.Runtimes; empty: each one for which the node has files.
+	Runtime string
+	// Socket replaces the usual path of the runtime's CRI socket.
+	Socket string
+	// ContainerdConfig replaces the usual path of containerd's configuration.
+	ContainerdConfig string
+	// User and Password are a login at the site's registry, if it needs one.
+	User, Password string
+
+	root string           // stands for / in tests
+	now  func() time.Time // the node's clock
+}
+
+// Check checks the runtimes of this machine.
+func Check(ctx context.Context, o Options) (*view.Node, error) {
+	o.now = time.Now
+	doc := &view.Node{SchemaVersion: view.SchemaVersion}
+	for _, name := range mirror.Runtimes() {
+		if o.Runtime != "" && o.Runtime != name {
+			continue
+		}
+		setup, err := readSetup(filepath.Join(o.root, mirror.SetupFile(name)))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return nil, &advice.Problem{What: err.Error(), Hint: "To repair it, " + setUpAgain + "."}
+		}
+		c := checker{Options: o, name: name, setup: setup, runtime: newRuntime(name, o)}
+		c.run(ctx)
+		doc.Checks = append(doc.Checks, c.results...)
+	}
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
+	if len(doc.Checks) == 0 {
+		return nil, &advice.Problem{
+			What: "this machine is not set up as a node: it has no " + mirror.SetupFile(cmp.Or(o.Runtime, "*")),
+			Hint: "At headquarters, run: fanoutctl mirror SITE --runtime RUNTIME --script\nThen run that script here.",
+		}
+	}
+	return doc, nil
+}
+
+const setUpAgain = `run "fanoutctl mirror --script" again, and its script on this node`
+
+func readSetup(file string) (setup mirror.Setup, err error) {
+	data, err := files.ReadFile(file)
+	if err != nil {
+		return setup, err
+	}
+	if setup, err = parseSetup(data); err != nil {
+		return setup, fmt.Errorf("%s is damaged: %w", file, err)
+	}
+	return setup, nil
+}
+
+func parseSetup(data []byte) (setup mirror.Setup, err error) {
+	if err := yaml.Unmarshal(data, &setup); err != nil {
+		return setup, err
+	}
+	if setup.Group == "" || len(setup.Names) == 0 || len(setup.Registries) == 0 {
+		return setup, errors.New("it needs a group, names and registries")
+	}
+	return setup, nil
+}
+
+// A problem is something that is wrong, with its fix.
+type problem struct {
+	cause       string // a word for scripts; docs/clusters.md lists them
+	detail, fix string
+	err         error // what a program has said; it is only shown
+}
+
+// checker checks one runtime.
+type checker struct {
+	Options
+	name    string
+	setup   mirror.Setup
+	runtime runtime
+	results []view.NodeCheck
+}
+
+func (c *checker) pass(check, detail string) {
+	c.report(check, view.CheckOK, &problem{detail: detail})
+}
+
+func (c *checker) report(check, state string, p *problem) {
+	result := view.Check{Name: check, State: state, Detail: p.detail, Mend: p.fix}
+	if p.err != nil {
+		result.Error = p.err.Error()
+	}
+	c.results = append(c.results, view.NodeCheck{Runtime: c.name, Check: result, Cause: p.cause})
+}
+
+func (c *checker) run(ctx context.Context) {
+	if !c.checkFiles() {
+		return
+	}
+	usable := c.checkRegistries(ctx)
+	askCtx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	trap, err := c.runtime.inspect(askCtx)
+	if err != nil {
+		c.report("runtime", view.CheckFail, &problem{cause: "runtime", detail: c.name + " does not answer",
+			fix: c.runtime.startHint(), err: err})
+	}
+	proven := err == nil && len(usable) > 0 && c.checkPulls(ctx, usable, trap)
+	switch {
+	case trap == nil:
+	case proven: // this version is not affected, or it has not read the setting yet
+		c.report("settings", view.CheckWarn, trap)
+	default:
+		c.report("settings", view.CheckFail, trap)
+	}
+}
+
+// checkFiles reports whether the node has all its files.
+func (c *checker) checkFiles() bool {
+	missing := slices.DeleteFunc(slices.Clone(c.setup.Files), func(file string) bool {
+		_, err := os.Stat(filepath.Join(c.root, file))
+		return err == nil
+	})
+	if len(missing) > 0 {
+		c.report("files", view.CheckFail, &problem{cause: "files", detail: "the node lacks " + strings.Join(missing, ", "),
+			fix: setUpAgain})
+	}
+	return len(missing) == 0
+}
+
+// checkRegistries returns the registries that the node can use. One is enough, so the others are only warnings then.
+func (c *checker) checkRegistries(ctx context.Context) (usable []mirror.Registry) {
+	contacts := c.contactAll(ctx)
+	for i, r := range c.setup.Registries {
+		if contacts[i].usable {
+			usable = append(usable, r)
+		}
+	}
+	for i, r := range c.setup.Registries {
+		switch check, p := "site "+r.Site, contacts[i].problem; {
+		case p == nil:
+			c.pass(check, r.URL+" answers")
+		case len(usable) > 0:
+			c.report(check, view.CheckWarn, p)
+		default:
+			c.report(check, view.CheckFail, p)
+		}
+	}
+	return usable
+}

@@ -1,0 +1,82 @@
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"os/exec"
+	"time"
+)
+
+// runtime is a container runtime on this machine.
+type runtime interface {
+	// inspect returns a trap in its settings, if it knows one, and an error if the runtime does not answer.
+	inspect(ctx context.Context) (trap *problem, err error)
+	// pull asks a registry, also if the node has the image.
+	pull(ctx context.Context, image string) error
+	remove(ctx context.Context, image string) error
+	// startHint says how to get an answer from it, and reloadHint how to make it read its files.
+	startHint() string
+	reloadHint() string
+}
+
+func newRuntime(name string, o Options) runtime {
+	const rancherSocket = "/run/k3s/containerd/containerd.sock" // RKE2 uses it, too
+	at := func(socket, reload string) cri {
+		return cri{socket: cmp.Or(o.Socket, socket), reload: reload, user: o.User, password: o.Password}
+	}
+	switch name {
+	case "containerd":
+		return containerd{at("/run/containerd/containerd.sock", "restart containerd"), o.ContainerdConfig}
+	case "k3s":
+		return at(rancherSocket, "restart k3s or k3s-agent")
+	case "rke2":
+		return at(rancherSocket, "restart rke2-server or rke2-agent")
+	case "cri-o":
+		return at("/run/crio/crio.sock", "reload CRI-O")
+	case "docker":
+		return docker{program{name, "restart Docker"}}
+	}
+	return program{name, "check that no other registries.conf of Podman replaces the one from fanout"}
+}
+
+// program is a runtime that people use through its command, which also has their logins.
+type program struct{ name, reload string }
+
+func (p program) inspect(ctx context.Context) (*problem, error) {
+	_, err := output(ctx, p.name, "images", "--quiet")
+	return nil, err
+}
+
+func (p program) pull(ctx context.Context, image string) error {
+	_, err := output(ctx, p.name, "pull", "--quiet", "--", image)
+	return err
+}
+
+func (p program) remove(ctx context.Context, image string) error {
+	_, err := output(ctx, p.name, "rmi", "--", image)
+	return err
+}
+
+func (p program) startHint() string {
+	return fmt.Sprintf("run this command as a user for whom \"%s images\" works", p.name)
+}
+
+func (p program) reloadHint() string { return p.reload }
+
+// output runs a program, and returns what it prints.
+func output(ctx context.Context, name string, args ...string) ([]byte, error) {
+	cmd := exec.CommandContext(ctx, name, args...)
+	var stderr bytes.Buffer
+	cmd.Stderr, cmd.WaitDelay = &stderr, time.Second
+	out, err := cmd.Output()
+	if err == nil {
+		return out, nil
+	}
+	err = fmt.Errorf("%s %s: %w", name, args[0], cmp.Or(ctx.Err(), err))
+	if said := bytes.TrimSpace(stderr.Bytes()); len(said) > 0 {
+		err = fmt.Errorf("%w: %s", err, said)
+	}
+	return nil, err
+}
