@@ -38,7 +38,7 @@ type Registry struct {
 }
 
 // SetupFile returns the path of a runtime's Setup on a node.
-func SetupFile(runtime string) string { return "/etc/fanout-node/" + runtime + ".yaml" }
+func SetupFile(runtime string) string { return "/etc/fanout-node/" + runtime + ".setup" }
 
 // addSetup adds the Setup for the files so far.
 func (m *Mirror) addSetup(group string) error {

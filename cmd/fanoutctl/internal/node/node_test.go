@@ -205,7 +205,7 @@ func TestCheck_NeedsASetup(t *testing.T) {
 	}
 	file := filepath.Join(o.root, mirror.SetupFile("k3s"))
 	must(t, errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, []byte("group: hq"), 0o600)))
-	if _, err := Check(t.Context(), o); err == nil || !strings.Contains(err.Error(), "k3s.yaml is damaged") {
+	if _, err := Check(t.Context(), o); err == nil || !strings.Contains(err.Error(), "k3s.setup is damaged") {
 		t.Errorf("with half a file: %v", err)
 	}
 }

@@ -36,7 +36,7 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, trap
 		check := "pull " + name
 		if e.isMarker && slices.Contains(c.setup.Foreign, name) {
 			c.report(check, view.CheckWarn, &problem{cause: "unproven",
-				detail: "not tried, because only an embedded registry has an image for this test"})
+				detail: "not tried, because the site's registry has no test image for a foreign name"})
 			continue
 		}
 		if err := c.tryAny(ctx, name, e.images); err != nil {
@@ -142,7 +142,7 @@ func (c *checker) findEvidence(ctx context.Context, usable []mirror.Registry) (e
 		lack.detail = fmt.Sprintf("not tried, because %s does not serve the marker of %s", r.URL, r.Site)
 		lack.fix = "check that this is the site's registry, and run: fanoutctl doctor " + r.Site
 		if errors.Is(lack.err, registry.ErrUnauthorized) || errors.Is(lack.err, registry.ErrDenied) {
-			lack.detail = fmt.Sprintf("not tried, because %s needs a login for %s", r.URL, r.Marker)
+			lack.detail = fmt.Sprintf("not tried, because %s needs a valid login for %s", r.URL, r.Marker)
 			lack.fix = "pass --username and --password-file of an account that may pull " + r.Marker
 		}
 	}

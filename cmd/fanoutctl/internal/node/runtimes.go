@@ -60,7 +60,7 @@ func (p program) remove(ctx context.Context, image string) error {
 }
 
 func (p program) startHint() string {
-	return fmt.Sprintf("run this command as a user for whom \"%s images\" works", p.name)
+	return fmt.Sprintf("make \"%s images\" work for the user who runs this command", p.name)
 }
 
 func (p program) reloadHint() string { return p.reload }
