@@ -45,6 +45,7 @@ var documents = map[string]any{
 	"describe":                          view.Describe{},
 	"diff":                              view.Diff{},
 	"doctor":                            view.Doctor{},
+	"node check":                        view.Node{},
 	"epoch accept":                      view.AcceptedEpoch{},
 	"events":                            view.Event{},
 	"freeze, thaw":                      view.Freeze{},
