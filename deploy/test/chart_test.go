@@ -142,6 +142,9 @@ func (p *pods) container(i int, data string) *container {
 			c.mount(data, m.MountPath)
 			continue
 		}
+		if m.MountPath == "/tmp" {
+			continue // the container has one
+		}
 		if files[m.Name] == nil || !m.ReadOnly {
 			p.t.Errorf("volume %s is missing, or can be written", m.Name)
 		}

@@ -45,6 +45,9 @@ func (c cluster) render(t *testing.T, name, values string) (release, error) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	for _, key := range c.unknownValues {
+		delete(chart.Values, key)
+	}
 	given := map[string]any{}
 	if err := yaml.UnmarshalStrict([]byte(values), &given); err != nil {
 		t.Fatalf("%v:\n%s", err, values)
@@ -119,6 +122,10 @@ type cluster struct {
 	replicas int64
 	size     string // of all volumes
 	secrets  int64  // pods that have their certificate
+	// pods are listed. With any, the cluster also has the DaemonSet.
+	pods []map[string]any
+	// unknownValues have no defaults, as after "helm upgrade --reuse-values" of a release that is older than they are.
+	unknownValues []string
 }
 
 func (c cluster) GetClientFor(_, kind string) (dynamic.NamespaceableResourceInterface, bool, error) {
@@ -143,11 +150,19 @@ func (c cluster) Get(_ context.Context, name string, _ metav1.GetOptions, _ ...s
 		return has("data-fanout-hq-%d", c.replicas)
 	case c.kind == "Secret":
 		return has("fanout-hq-%d-tls", c.secrets)
-	case c.replicas == 0:
+	case c.replicas == 0, c.kind == "DaemonSet" && len(c.pods) == 0:
 		return nil, notFound(name)
 	}
 	return &unstructured.Unstructured{Object: map[string]any{"spec": map[string]any{
 		"replicas": c.replicas, "volumeClaimTemplates": []any{claim}}}}, nil
+}
+
+func (c cluster) List(context.Context, metav1.ListOptions) (*unstructured.UnstructuredList, error) {
+	list := &unstructured.UnstructuredList{}
+	for _, pod := range c.pods {
+		list.Items = append(list.Items, unstructured.Unstructured{Object: pod})
+	}
+	return list, nil
 }
 
 func notFound(name string) error {

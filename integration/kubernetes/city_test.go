@@ -75,6 +75,14 @@ func (c *city) awaitSynced(sites int) {
 	c.await(c.Headquarters, "all sites are synced", fmt.Sprintf("fanoutctl tree | tee /dev/stderr | grep '%d sites: %[1]d synced'", sites))
 }
 
+// awaitHealthy waits until neither the check of the node nor doctor has anything to say.
+func (c *city) awaitHealthy() {
+	c.t.Helper()
+	for _, check := range []string{"fanoutctl node check", "kubectl -n fanout exec sz-0 -- fanoutctl doctor"} {
+		c.await(c.Node, check+" finds nothing", check+` >~/found || { cat ~/found; false; }; ! grep -w warn ~/found`)
+	}
+}
+
 func (c *city) startHeadquarters() {
 	c.AddName("hq.example.com", kube.HeadquartersIP)
 	c.AddName("sz.example.com", kube.NodeIP)
@@ -101,8 +109,7 @@ func (c *city) install() {
 	c.awaitSynced(2)
 	c.setUpNode("sz-0")
 
-	doctor := c.Node.Must("kubectl -n fanout exec sz-0 -- fanoutctl doctor")
-	c.t.Log(doctor)
+	c.awaitHealthy()
 	if err := c.sz.push("team/intruder:1", c.Pause); err == nil {
 		c.t.Error("anybody can push to the city")
 	}
@@ -201,7 +208,7 @@ func (c *city) grow() {
 	c.awaitSynced(4)
 	c.awaitServing("sz-0", "sz-1", "sz-2")
 	c.Await("all pods vote", `test "$(kubectl -n fanout exec sz-0 -- fanoutctl member list -o json | grep -c '"voter": true')" = 3`)
-	c.t.Log(c.Node.Must("kubectl -n fanout exec sz-0 -- fanoutctl doctor"))
+	c.awaitHealthy()
 }
 
 func (c *city) awaitServing(want ...string) {
