@@ -5,7 +5,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/harborsetup"
+	"github.com/fanout-io/fanout/internal/install/pod"
 	"github.com/fanout-io/fanout/internal/install/service"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
@@ -42,6 +44,10 @@ another one, and name the site with --site.`,
   fanoutctl harbor setup --url https://harbor.example.com --webhook http://10.0.0.1:7402/hooks/harbor`,
 		Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if pod.Find(a.env) != nil {
+				return &advice.Problem{What: "a pod takes Harbor's account from a secret, which this command can't write",
+					Hint: "Run it on your own machine, with --secrets-dir: see \"Beside Harbor\" in docs/kubernetes.md."}
+			}
 			o.URL, o.CAFile, o.NeedConfig = login.url, login.caFile, cmd.Flags().Changed("config")
 			setup, err := harborsetup.New(o)
 			if err != nil {

@@ -68,7 +68,7 @@ func TestHeadquarters(t *testing.T) {
 	c.run(c.Node, c.run(c.Node, "fanoutctl token create --helm --group hq --site hq-1"))
 	c.awaitPods("hq")
 	c.Await("all sites are synced", inPod+"tree | grep '3 sites: 3 synced'")
-	t.Log(c.try(c.Node, inPod+"doctor"))
+	c.Await("both pods issue certificates", inPod+"doctor | grep 'issues certificates, and so does hq-1'")
 
 	t.Log("lose headquarters, and restore it")
 	c.Node.Must(inPod + "backup - >~/headquarters.tar")
