@@ -77,8 +77,10 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 func (w *Why) compareShown(resp *adminv1.WhyResponse, raw *catalogv1.Record) {
 	last := resp.GetHops()[len(resp.GetHops())-1]
 	now, _ := w.Node.Catalog().Get(catalog.RefOf(raw))
-	if raw != nil && w.Config.Headquarters() && now.GetRevision() == raw.GetRevision() && last.GetLive() && last.GetReason() == "" &&
-		states.Of(last) == states.Delivered && last.GetDigest() != "" && last.GetDigest() != resp.GetDigest() {
+	knowsPublished := raw != nil && w.Config.Headquarters() && now.GetRevision() == raw.GetRevision()
+	saysDelivered := last.GetLive() && last.GetReason() == "" && states.Of(last) == states.Delivered
+	hasOtherDigest := last.GetDigest() != "" && last.GetDigest() != resp.GetDigest()
+	if knowsPublished && saysDelivered && hasOtherDigest {
 		w.showsOther(last, raw)
 	}
 }

@@ -18,7 +18,9 @@ import (
 func (v *verdict) silentGroup() *treev1.Trouble {
 	hops := v.response.GetHops()
 	for _, h := range hops[:len(hops)-1] {
-		if h.GetAway() == "" || h.GetSiteAway() || h.GetLive() || h.GetGroup() == v.last().GetGroup() {
+		groupIsSilent := h.GetAway() != "" && !h.GetSiteAway() && !h.GetLive()
+		isAbove := h.GetGroup() != v.last().GetGroup()
+		if !groupIsSilent || !isAbove {
 			continue
 		}
 		t := v.unreachableGroup(h)
@@ -37,13 +39,18 @@ func (v *verdict) recordStuck() *treev1.Trouble {
 	for i, h := range hops {
 		last := i == len(hops)-1
 		behind := h.GetRevision() < h.GetWant()
-		foreign := h.GetEpoch() != "" && v.epoch != "" && h.GetEpoch() != v.epoch || v.other[h.GetGroup()]
-		if !behind && !foreign || i == 0 && len(hops) > 1 || h.GetSiteAway() && !last {
+		otherEpoch := h.GetEpoch() != "" && v.epoch != "" && h.GetEpoch() != v.epoch
+		foreign := otherEpoch || v.other[h.GetGroup()]
+		hasRecord := !behind && !foreign
+		startsRoute := i == 0 && !last
+		othersAnswer := h.GetSiteAway() && !last // only this site of its group is away
+		if hasRecord || startsRoute || othersAnswer {
 			continue
 		}
 		who, away := h.GetGroup(), v.unreachableGroup(h)
-		if i > 0 && last && h.GetSite() == v.response.GetSite() && h.GetRoot() != h.GetSite() &&
-			hops[i-1].GetGroup() == who {
+		isAskedSite := last && h.GetSite() == v.response.GetSite()
+		followsOwnLeader := i > 0 && hops[i-1].GetGroup() == h.GetGroup() && h.GetRoot() != h.GetSite()
+		if isAskedSite && followsOwnLeader {
 			who = h.GetSite() // its group has the record
 			away = v.unreachable(who)
 		}
