@@ -349,7 +349,7 @@ func testBaselineWiped(t *testing.T) {
 func deleteMarker(t *testing.T, direct string) {
 	t.Helper()
 	client := registryClient(t, registry.Config{Type: registry.TypeOCI, URL: direct})
-	must(t, client.DeleteTag(t.Context(), registry.MarkerRepository, history.MarkerTag("hq-a")))
+	must(t, client.DeleteTag(t.Context(), registry.MarkerRepository, registry.MarkerTag("hq-a")))
 }
 
 // TestBaseline_EarlierVersion: what an earlier version stored keeps its meaning: a completed first sweep

@@ -10,7 +10,6 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -120,7 +119,7 @@ func testHoldsCopiedHeadquarters(t *testing.T) {
 		return digest
 	}
 	eventually(t, "the registry has a marker", func() error {
-		if shown(registry.MarkerRepository, history.MarkerTag("hq-a")) == "" {
+		if shown(registry.MarkerRepository, registry.MarkerTag("hq-a")) == "" {
 			return errors.New("none")
 		}
 		return nil
@@ -128,7 +127,7 @@ func testHoldsCopiedHeadquarters(t *testing.T) {
 	held := c.put(t, "app/web", "", note("old"))
 	hold := local.HoldTag(held)
 	c.put(t, "app/web", hold, note("old"))
-	other := history.MarkerTag("a site of another fabric")
+	other := registry.MarkerTag("a site of another fabric")
 	c.put(t, registry.MarkerRepository, other, note("marker"))
 	for _, want := range []string{held, ""} {
 		for range 2 { // the first sweep only notes it

@@ -13,7 +13,6 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/validate"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -25,7 +24,7 @@ func TestMarker_DistributionCollects(t *testing.T) { inWorld(t, testMarkerDistri
 func testMarkerDistributionCollects(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	eventually(t, "the registry has a marker", func() error {
-		_, err := hq.Registry.Resolve(t.Context(), registry.MarkerRepository, history.MarkerTag(hq.Config.Site))
+		_, err := hq.Registry.Resolve(t.Context(), registry.MarkerRepository, registry.MarkerTag(hq.Config.Site))
 		return err
 	})
 	driver := filesystem.New(filesystem.DriverParameters{RootDirectory: filepath.Join(hq.Config.Registry.Data, "data"), MaxThreads: 100})
@@ -45,7 +44,7 @@ func testMarkerEarlierForm(t *testing.T) {
 	m.start().ready()
 	m.hasMarker()
 	m.stop()
-	tag := history.MarkerTag(m.cfg.Site)
+	tag := registry.MarkerTag(m.cfg.Site)
 	ref, err := name.ParseReference(strings.TrimPrefix(m.cfg.Registry.URL, "http://")+"/"+registry.MarkerRepository+":"+tag, name.Insecure)
 	must(t, err)
 	read := func() (img v1.Image, counter string) {

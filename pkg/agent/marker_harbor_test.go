@@ -55,7 +55,7 @@ func testMarkerInHarbor(t *testing.T) {
 		t.Fatalf("%d pushes: %d steps, and the rows %q", pushes, len(steps), rows)
 	}
 
-	first := s.Tag(registry.MarkerRepository, history.MarkerTag("hq-a"))
+	first := s.Tag(registry.MarkerRepository, registry.MarkerTag("hq-a"))
 	for _, blob := range append(loose, steps...) {
 		if content, _ := s.Content(registry.MarkerRepository, blob); strings.HasPrefix(string(content), "fanout marker") {
 			s.RemoveBlob(registry.MarkerRepository, blob)
@@ -103,10 +103,10 @@ func testMarkerRemovesThePile(t *testing.T, upgraded bool) {
 		if n < 5 {
 			mediaType, rest = registry.MediaTypeOCIIndex, `"manifests":[]`
 		}
-		digests[n] = h.PutManifest(registry.MarkerRepository, history.MarkerTag("hq-a"), mediaType, fmt.Appendf(nil,
+		digests[n] = h.PutManifest(registry.MarkerRepository, registry.MarkerTag("hq-a"), mediaType, fmt.Appendf(nil,
 			`{"schemaVersion":2,"mediaType":%q,%s,"annotations":{"io.fanout.counter":"%d"}}`, mediaType, rest, n))
 	}
-	h.SetTag(registry.MarkerRepository, history.MarkerTag("hq-b"), digests[other])
+	h.SetTag(registry.MarkerRepository, registry.MarkerTag("hq-b"), digests[other])
 	left := func() (counters []int) {
 		for n := 1; n <= pile; n++ {
 			if _, ok := h.Content(registry.MarkerRepository, digests[n]); ok {

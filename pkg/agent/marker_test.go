@@ -49,7 +49,7 @@ func testMarkerFirstPushAfterALoss(t *testing.T) {
 	must(t, err)
 	digest, err := img.Digest()
 	must(t, err)
-	must(t, hq.Registry.DeleteTag(t.Context(), registry.MarkerRepository, history.MarkerTag(hq.Config.Site)))
+	must(t, hq.Registry.DeleteTag(t.Context(), registry.MarkerRepository, registry.MarkerTag(hq.Config.Site)))
 	must(t, remote.Write(ref, img, via(t)))
 	hq.handleEvent(t.Context(), registry.Event{
 		Action: registry.ActionPush, Repository: "app/web", Tag: "1", Digest: digest.String(), Time: time.Now(),

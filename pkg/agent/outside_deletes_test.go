@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -66,7 +65,7 @@ func testLossNoticedByAnother(t *testing.T) {
 		ref := fmt.Sprint("app/web:", i)
 		a.quiet(ref, all["hq-b"].push(ref, image(1<<10, 1)))
 	}
-	until(t, "hq-a has a marker", func() bool { return a.faulty.Tag(registry.MarkerRepository, history.MarkerTag(a.name)) != "" })
+	until(t, "hq-a has a marker", func() bool { return a.faulty.Tag(registry.MarkerRepository, registry.MarkerTag(a.name)) != "" })
 	var asking, wiped atomic.Bool
 	var looks atomic.Int64
 	looked := make(chan struct{})

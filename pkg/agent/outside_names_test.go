@@ -7,7 +7,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -63,6 +63,6 @@ func testOtherNamesAtASite(t *testing.T) {
 			t.Errorf("a blob was sent again: %s", w)
 		}
 	}
-	_, err := gd.registry.Resolve(t.Context(), "mirror/fanout/marker", history.MarkerTag(gd.name))
+	_, err := gd.registry.Resolve(t.Context(), "mirror/fanout/marker", registry.MarkerTag(gd.name))
 	must(t, err)
 }

@@ -52,9 +52,6 @@ type Marker struct {
 	distrust Distrust
 }
 
-// MarkerTag returns the tag of a site's marker.
-func MarkerTag(site string) string { return registry.MarkerTag(site) }
-
 // MarkerKey is the key in the store of the Counts.
 const MarkerKey = "marker"
 
@@ -168,7 +165,7 @@ func (h *History) compareMarker(ctx context.Context) (lost bool, err error) {
 // shownMarker returns the counter in the registry. Mostly it is the known one, which the digest shows without
 // a read.
 func (h *History) shownMarker(ctx context.Context, known Counts) (uint64, error) {
-	tag := MarkerTag(h.Config.Site)
+	tag := registry.MarkerTag(h.Config.Site)
 	if known.Confirmed > 0 {
 		d, err := h.Registry.Resolve(ctx, registry.MarkerRepository, tag)
 		if err != nil {
@@ -202,7 +199,7 @@ func (h *History) replaceEarlier(counter uint64) {
 // markerManifest returns the marker for a counter. Every version reads the counter from the annotation, so the rest
 // of the manifest may change. It names the site, so that deleting it takes no other site's tag.
 func (h *History) markerManifest(counter uint64) registry.Manifest {
-	return local.OwnManifest(counterLabel, strconv.FormatUint(counter, 10), siteLabel, MarkerTag(h.Config.Site))
+	return local.OwnManifest(counterLabel, strconv.FormatUint(counter, 10), siteLabel, registry.MarkerTag(h.Config.Site))
 }
 
 // KeepMarker raises the counter after this site has changed something in the registry. A registry without a
@@ -279,7 +276,7 @@ func (h *History) raiseMarker(ctx context.Context) error {
 		return err
 	}
 	marker := h.markerManifest(known.Intended)
-	if err := h.Registry.PutOwnManifest(ctx, registry.MarkerRepository, MarkerTag(h.Config.Site), marker); err != nil {
+	if err := h.Registry.PutOwnManifest(ctx, registry.MarkerRepository, registry.MarkerTag(h.Config.Site), marker); err != nil {
 		return err
 	}
 	known.Confirmed, known.Steps = known.Intended, Steps{}

@@ -105,7 +105,7 @@ func (h *History) unusedEarlierMarkers(ctx context.Context, counter uint64) ([]s
 		if err != nil {
 			return nil, err
 		}
-		if tag == MarkerTag(h.Config.Site) {
+		if tag == registry.MarkerTag(h.Config.Site) {
 			continue
 		}
 		d, err := h.Registry.Resolve(ctx, registry.MarkerRepository, tag)

@@ -33,7 +33,7 @@ func (h *History) takesSteps() bool { return h.Config.Registry.Type == registry.
 
 // baseOf returns the content of a marker's base.
 func (h *History) baseOf(counter uint64) string {
-	return fmt.Sprintf("fanout marker %s %d", MarkerTag(h.Config.Site), counter)
+	return fmt.Sprintf("fanout marker %s %d", registry.MarkerTag(h.Config.Site), counter)
 }
 
 func (h *History) hasBlob(ctx context.Context, digest string) (bool, error) {

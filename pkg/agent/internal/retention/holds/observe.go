@@ -12,7 +12,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -202,7 +201,7 @@ func (r *Reconciler) aloneHere(ctx context.Context) (bool, error) {
 	}
 	members := map[string]bool{}
 	for _, m := range r.Desired.Catalog().AllMembers() { // a removed member leaves its marker in a shared registry
-		members[history.MarkerTag(m.GetSite())] = true
+		members[registry.MarkerTag(m.GetSite())] = true
 	}
 	own := false
 	for tag, err := range r.Registry.Tags(ctx, registry.MarkerRepository) {
@@ -212,7 +211,7 @@ func (r *Reconciler) aloneHere(ctx context.Context) (bool, error) {
 		if err != nil || !members[tag] {
 			return false, err
 		}
-		own = own || tag == history.MarkerTag(r.Config.Site)
+		own = own || tag == registry.MarkerTag(r.Config.Site)
 	}
 	return own, nil // without a marker of its own, others may have none, too
 }

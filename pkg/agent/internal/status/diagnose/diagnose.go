@@ -205,7 +205,7 @@ var inexact = []string{
 // registryFailed returns a check of the registry that failed, with the same explanation as why gives. fix is used where
 // only the check knows what to do.
 func (d *Doctor) registryFailed(name string, err error, fix string) Check {
-	t := d.Explainer.Explain(catalog.Ref{Repository: registry.ScratchRepository, Tag: history.MarkerTag(d.Config.Site)}, err)
+	t := d.Explainer.Explain(catalog.Ref{Repository: registry.ScratchRepository, Tag: registry.MarkerTag(d.Config.Site)}, err)
 	if !slices.Contains(inexact, causes.Exact(t)) {
 		fix = t.GetMend()
 	}

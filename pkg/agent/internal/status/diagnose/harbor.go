@@ -14,7 +14,6 @@ import (
 	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -179,7 +178,7 @@ func (d *Doctor) webhookArrives(ctx context.Context) (arrives bool, untested str
 	if d.Desired.Shadows(registry.ScratchRepository) {
 		return false, "the agent pushes nothing in shadow mode"
 	}
-	tag, manifest := history.MarkerTag(d.Config.Site), local.OwnManifest("io.fanout.doctor", d.Config.Site)
+	tag, manifest := registry.MarkerTag(d.Config.Site), local.OwnManifest("io.fanout.doctor", d.Config.Site)
 	if d.Registry.PutOwnManifest(ctx, registry.ScratchRepository, tag, manifest) != nil {
 		return false, "the agent's test push failed"
 	}

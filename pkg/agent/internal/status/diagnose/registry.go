@@ -15,7 +15,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -46,7 +45,7 @@ func (d *Doctor) CheckRights(ctx context.Context) []Check {
 
 // tryRights checks what the account may do.
 func (d *Doctor) tryRights(ctx context.Context) []Check {
-	p := probe{registry: d.Registry, tag: history.MarkerTag(d.Config.Site), blob: []byte(local.EmptyLayer)}
+	p := probe{registry: d.Registry, tag: registry.MarkerTag(d.Config.Site), blob: []byte(local.EmptyLayer)}
 	grant := "let the account push and pull in " + registry.ScratchRepository +
 		" and in all repositories that are delivered"
 	if d.Config.Registry.Type == registry.TypeHarbor {
