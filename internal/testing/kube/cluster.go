@@ -6,7 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"strings"
 	"testing"
 	"time"
 
@@ -15,8 +14,8 @@ import (
 
 var keep = flag.Duration("kube.keep", 0, "keep each cluster running for this long after its test; add -v -timeout 0")
 
-// patience bounds each wait. It is generous, because the machine may be busy.
-const patience = 3 * time.Minute
+// waitLimit bounds each wait. It is generous, because the machine may be busy.
+const waitLimit = 3 * time.Minute
 
 // Cluster is a running cluster. Its methods, and those of its hosts that return no error, end the test if they fail.
 // So call them from the goroutine of the test that called Start.
@@ -35,14 +34,14 @@ type Cluster struct {
 func Start(t testing.TB) *Cluster {
 	t.Helper()
 	skipUnlessPossible(t)
-	c := &Cluster{t: t, Pause: BuildImage(t, "github.com/fanout-io/fanout/internal/testing/kube/pause")}
+	c := &Cluster{t: t, Pause: buildImage(t, "github.com/fanout-io/fanout/internal/testing/kube/pause")}
 	c.Node = startHost(t, "node", NodeIP)
 	c.Headquarters = startHost(t, "headquarters", HeadquartersIP)
 	t.Cleanup(func() {
 		if t.Failed() {
 			c.report()
 		}
-		c.linger()
+		c.keepIfAsked()
 	})
 	c.connect()
 	c.configureNode()
@@ -50,7 +49,7 @@ func Start(t testing.TB) *Cluster {
 	c.startAPI()
 	c.serve("containerd")
 	c.Await("containerd answers", "ctr version")
-	c.Import(PauseName, c.Pause)
+	c.Import(pauseName, c.Pause)
 	c.Await("the API server is ready", "kubectl get --raw /readyz")
 	c.startAPIClients()
 	c.addStorage()
@@ -65,13 +64,6 @@ func Start(t testing.TB) *Cluster {
 
 func (c *Cluster) hosts() []*Host { return []*Host{c.Node, c.Headquarters} }
 
-// Apply gives manifests to "kubectl apply".
-func (c *Cluster) Apply(manifests string) {
-	c.t.Helper()
-	_, err := c.Node.Shell(strings.NewReader(manifests), "kubectl apply -f -")
-	check(c.t, err)
-}
-
 // Await repeats a script on the node until it succeeds, and returns its output.
 func (c *Cluster) Await(what, script string) (out string) {
 	c.t.Helper()
@@ -85,10 +77,10 @@ func (c *Cluster) Await(what, script string) (out string) {
 // Eventually repeats try until it returns nil. It ends the test if that takes minutes.
 func Eventually(t testing.TB, what string, try func() error) {
 	t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitLimit)
 	for err := try(); err != nil; err = try() {
 		if time.Now().After(deadline) {
-			t.Fatalf("waited %v until %s: %v", patience, what, err)
+			t.Fatalf("waited %v until %s: %v", waitLimit, what, err)
 		}
 		time.Sleep(300 * time.Millisecond)
 	}
@@ -112,8 +104,8 @@ func (c *Cluster) report() {
 	show(c.Node, "find /var/log -path '*/pods/*.log' -exec tail -v -n 40 {} +")
 }
 
-// linger keeps the cluster for a person, if -kube.keep asks for that.
-func (c *Cluster) linger() {
+// keepIfAsked keeps the cluster running after the test, if -kube.keep asks for that.
+func (c *Cluster) keepIfAsked() {
 	if *keep == 0 {
 		return
 	}

@@ -94,15 +94,15 @@ func cgroupPaths(name string) ([]string, error) {
 	return paths, nil
 }
 
-// Command prepares a program to run on the host. Any signal that ends the command's process kills the program.
-func (h *Host) Command(program string, args ...string) *exec.Cmd {
+// command prepares a program to run on the host. Any signal that ends the command's process kills the program.
+func (h *Host) command(program string, args ...string) *exec.Cmd {
 	return exec.Command("sh", append([]string{h.enter(), program}, args...)...)
 }
 
-// Run runs a program on the host, and returns its standard output. The error has its standard error. stdin may be nil.
-func (h *Host) Run(stdin io.Reader, program string, args ...string) (string, error) {
+// run runs a program on the host, and returns its standard output. The error has its standard error. stdin may be nil.
+func (h *Host) run(stdin io.Reader, program string, args ...string) (string, error) {
 	var stdout, stderr strings.Builder
-	cmd := h.Command(program, args...)
+	cmd := h.command(program, args...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, &stdout, &stderr
 	if err := cmd.Run(); err != nil {
 		line := strings.Join(append([]string{program}, args...), " ")
@@ -111,9 +111,10 @@ func (h *Host) Run(stdin io.Reader, program string, args ...string) (string, err
 	return stdout.String(), nil
 }
 
-// Shell is like Run for a script of bash, which stops at the first command that fails.
+// Shell runs a bash script on the host, and returns its standard output. The script stops at the first command that
+// fails, and the error then has its standard error. stdin may be nil.
 func (h *Host) Shell(stdin io.Reader, script string) (string, error) {
-	return h.Run(stdin, "bash", "-e", "-o", "pipefail", "-c", script)
+	return h.run(stdin, "bash", "-e", "-o", "pipefail", "-c", script)
 }
 
 // Must is like Shell without input, and ends the test if the script fails.
@@ -127,24 +128,18 @@ func (h *Host) Must(script string) string {
 }
 
 // Serve starts a program in the background. Its output is appended to /var/log/NAME.log on the host, whose end is
-// printed if the test fails. stop kills the program; the end of the test does that, too.
-func (h *Host) Serve(name, program string, args ...string) (stop func()) {
+// printed if the test fails. The program is killed at the end of the test.
+func (h *Host) Serve(name, program string, args ...string) {
 	h.t.Helper()
 	log, err := os.OpenFile(h.outside("/var/log/"+name+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	check(h.t, err)
-	cmd := h.Command(program, args...)
+	cmd := h.command(program, args...)
 	cmd.Stdout, cmd.Stderr = log, log
 	check(h.t, cmd.Start())
-	ended := make(chan struct{})
 	go func() {
-		defer close(ended)
 		defer log.Close()
 		fmt.Fprintf(log, "%s has ended: %v\n", name, cmd.Wait())
 	}()
-	return func() {
-		_ = cmd.Process.Kill()
-		<-ended
-	}
 }
 
 // outside returns the path under which the test finds a file of the host. It must not lead through an absolute link.
@@ -153,7 +148,7 @@ func (h *Host) outside(path string) string { return fmt.Sprintf("/proc/%d/root%s
 // WriteFile writes a file of the host, and makes its directory.
 func (h *Host) WriteFile(path, content string) {
 	h.t.Helper()
-	_, err := h.Run(strings.NewReader(content), "sh", "-ec", `mkdir -p "$1"; cat >"$2"`, "sh", filepath.Dir(path), path)
+	_, err := h.run(strings.NewReader(content), "sh", "-ec", `mkdir -p "$1"; cat >"$2"`, "sh", filepath.Dir(path), path)
 	check(h.t, err)
 }
 

@@ -20,12 +20,12 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// PauseName is the name under which the node has Cluster.Pause.
-const PauseName = "kube.test/pause:1"
+// pauseName is the name under which the node has Cluster.Pause.
+const pauseName = "kube.test/pause:1"
 
-// BuildImage compiles a Go package, and returns an image that runs it as a user other than root. The program is
+// buildImage compiles a Go package, and returns an image that runs it as a user other than root. The program is
 // the only file: /NAME, where NAME is the last element of the package's path.
-func BuildImage(t testing.TB, pkg string) v1.Image {
+func buildImage(t testing.TB, pkg string) v1.Image {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), path.Base(pkg))
 	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", file, pkg)
@@ -64,6 +64,6 @@ func (c *Cluster) Import(reference string, image v1.Image) {
 	check(c.t, err)
 	var archive bytes.Buffer
 	check(c.t, tarball.Write(tag, image, &archive))
-	_, err = c.Node.Run(&archive, "ctr", "--namespace", "k8s.io", "images", "import", "-")
+	_, err = c.Node.run(&archive, "ctr", "--namespace", "k8s.io", "images", "import", "-")
 	check(c.t, err)
 }

@@ -20,8 +20,8 @@ import (
 const (
 	HeadquartersIP = "10.200.0.1"
 	NodeIP         = "10.200.0.2"
-	ServiceRange   = "10.96.0.0/16"
-	PodRange       = "10.244.0.0/16"
+	serviceRange   = "10.96.0.0/16"
+	podRange       = "10.244.0.0/16"
 )
 
 // connect links the two hosts.
@@ -68,7 +68,7 @@ func (c *Cluster) AddName(name, ip string) {
 func (c *Cluster) awaitName(name string) {
 	c.t.Helper()
 	resolver := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
-		return c.Node.DialContext(ctx, network, NodeIP+":53")
+		return c.Node.dial(ctx, network, NodeIP+":53")
 	}}
 	Eventually(c.t, "CoreDNS resolves "+name, func() error {
 		_, err := resolver.LookupHost(c.t.Context(), name+".")
@@ -78,11 +78,11 @@ func (c *Cluster) awaitName(name string) {
 
 // Transport returns a transport whose connections start at the host.
 func (h *Host) Transport() *http.Transport {
-	return &http.Transport{DialContext: h.DialContext, DisableKeepAlives: true}
+	return &http.Transport{DialContext: h.dial, DisableKeepAlives: true}
 }
 
-// DialContext connects from the host to an IP address, or to a name in the host's /etc/hosts.
-func (h *Host) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+// dial connects from the host to an IP address, or to a name in the host's /etc/hosts.
+func (h *Host) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	name, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err

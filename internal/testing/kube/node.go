@@ -33,7 +33,7 @@ const (
 func (c *Cluster) configureNode() {
 	c.t.Helper()
 	c.Node.Must(nodeScript)
-	values := map[string]string{"NODE_IP": NodeIP, "POD_RANGE": PodRange, "PAUSE_IMAGE": PauseName, "CNI_DIR": cniDir()}
+	values := map[string]string{"NODE_IP": NodeIP, "POD_RANGE": podRange, "PAUSE_IMAGE": pauseName, "CNI_DIR": cniDir()}
 	check(c.t, fs.WalkDir(etc, "etc", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
@@ -54,7 +54,7 @@ func (c *Cluster) writeCertificate() {
 	c.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	check(c.t, err)
-	apiService := net.ParseIP("10.96.0.1") // the first address of ServiceRange
+	apiService := net.ParseIP("10.96.0.1") // the first address of serviceRange
 	template := &x509.Certificate{
 		Subject:     pkix.Name{CommonName: "admin", Organization: []string{"system:masters"}},
 		DNSNames:    []string{"kubernetes.default.svc"},
@@ -75,7 +75,7 @@ func (c *Cluster) startAPI() {
 	c.t.Helper()
 	c.serve("etcd", "--data-dir=/var/lib/etcd/data")
 	c.serve("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--advertise-address="+NodeIP,
-		"--service-cluster-ip-range="+ServiceRange, "--authorization-mode=RBAC", "--allow-privileged",
+		"--service-cluster-ip-range="+serviceRange, "--authorization-mode=RBAC", "--allow-privileged",
 		"--tls-cert-file="+certFile, "--tls-private-key-file="+keyFile, "--client-ca-file="+certFile,
 		"--kubelet-client-certificate="+certFile, "--kubelet-client-key="+keyFile,
 		"--kubelet-preferred-address-types=InternalIP", "--service-account-issuer=https://kubernetes.default.svc",
