@@ -12,26 +12,29 @@ import (
 // causeRevoked is the cause of a site whose certificate is refused already.
 const causeRevoked = "certificate-revoked"
 
-// retirement is the end of the trust in the authorities before the current one. It decides what that means for a site.
+// retirement describes what "ca rotate --finish" will do: the fabric stops trusting the old authorities. Its methods
+// find the sites that this affects. Authorities are named by their short IDs from package keyid.
 type retirement struct {
-	current uint32 // as package keyid names authorities
+	current uint32
 	old     []uint32
-	leaked  bool // certificates of the old ones can't be renewed
+	leaked  bool // certificates of the old authorities can't be renewed
 }
 
 func retirementOf(authority *identity.Authority, leaked bool) retirement {
 	current := keyid.Short(authority.Key())
 	trusted := keyid.Subjects(identity.Trusted(authority.Certificates()))
-	return retirement{current: current, old: slices.DeleteFunc(trusted, func(id uint32) bool { return id == current }), leaked: leaked}
+	old := slices.DeleteFunc(trusted, func(id uint32) bool { return id == current })
+	return retirement{current: current, old: old, leaked: leaked}
 }
 
 func (r retirement) hasOld(ids []uint32) bool {
 	return slices.ContainsFunc(ids, func(id uint32) bool { return slices.Contains(r.old, id) })
 }
 
-// concerns reports whether a fabric may use these authorities. One with certificates and only older agents may.
-func (r retirement) concerns(tree *adminv1.TreeResponse) bool {
-	var hasCertificates, reports bool
+// mayAffect reports whether a fabric may use these authorities. Older agents don't report theirs. So the answer is also
+// true if sites have certificates, but none of them has reported its authorities.
+func (r retirement) mayAffect(tree *adminv1.TreeResponse) bool {
+	var hasCertificates, hasReports bool
 	for _, g := range tree.GetGroups() {
 		for _, m := range g.GetMembers() {
 			trusted := m.GetAuthorities().GetTrusted()
@@ -39,23 +42,24 @@ func (r retirement) concerns(tree *adminv1.TreeResponse) bool {
 				return true
 			}
 			hasCertificates = hasCertificates || m.GetCertificateExpires() != nil
-			reports = reports || m.GetAuthorities() != nil
+			hasReports = hasReports || m.GetAuthorities() != nil
 		}
 	}
-	return hasCertificates && !reports
+	return hasCertificates && !hasReports
 }
 
 // sitesOf returns the sites that need a person. A site that is offline is judged by its last report.
 func (r retirement) sitesOf(tree *adminv1.TreeResponse) (out view.RotationSites) {
 	for _, g := range tree.GetGroups() {
-		if len(g.GetMembers()) == 0 { // it has not reported since the root changed
+		if len(g.GetMembers()) == 0 { // it has not reported since headquarters' leader changed
 			out.Unknown = append(out.Unknown, view.RotationSite{Group: g.GetGroup()})
 		}
 		for _, m := range g.GetMembers() {
 			keys := m.GetAuthorities()
 			hasNew := slices.Contains(keys.GetIssuers(), r.current)
-			followsByItself := m.GetCertificateRenews() && (hasNew || !r.leaked)
-			if followsByItself || m.GetTrouble().GetExactCause() == causeRevoked {
+			canRenew := m.GetCertificateRenews() && (hasNew || !r.leaked)
+			isRevoked := m.GetTrouble().GetExactCause() == causeRevoked
+			if canRenew || isRevoked {
 				continue
 			}
 			site := view.RotationSite{Site: m.GetSite(), Group: g.GetGroup()}

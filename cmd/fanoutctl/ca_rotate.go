@@ -78,8 +78,8 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	if err != nil {
 		return err
 	}
-	end := retirementOf(authority, leaked)
-	if len(end.old) == 0 {
+	retiring := retirementOf(authority, leaked)
+	if len(retiring.old) == 0 {
 		return &advice.Problem{What: dir + " has no authority but the current one",
 			Hint: "To see whether a site still trusts an earlier one, run: fanoutctl doctor SITE"}
 	}
@@ -89,7 +89,8 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 		a.flags.server, mustCheck = "unix:"+socket, true
 	}
 	goAhead := yes || leaked
-	sites, err := a.checkSites(ctx, end)
+	sites, err := a.checkSites(ctx, retiring)
+	mayCutOff := len(sites.CutOff) > 0 || len(sites.Unknown) > 0
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
@@ -99,7 +100,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	case err != nil:
 		fmt.Fprintln(a.stderr, "Warning: the sites were not checked: "+screen.Clean(err.Error())+"\n"+
 			"A site that does not renew its certificate needs one from the new CA, and the new ca.crt.")
-	case len(sites.CutOff)+len(sites.Unknown) > 0 && !goAhead:
+	case mayCutOff && !goAhead:
 		return refuseToFinish(dir, sites)
 	}
 	if err := identity.RetireCA(dir, leaked); err != nil {
@@ -110,8 +111,8 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 		Checked:          err == nil, RotationSites: sites})
 }
 
-// socketOfIssuer returns the socket of the agent whose configuration is beside the directory of an authority and names it,
-// as init and join write it. It returns "" if there is none.
+// socketOfIssuer returns the socket of the agent that issues certificates from dir, or "". It looks for that agent's
+// configuration beside dir, where init and join write it.
 func socketOfIssuer(dir string) string {
 	if err := files.Abs(&dir); err != nil {
 		return ""
@@ -129,7 +130,7 @@ func socketOfIssuer(dir string) string {
 }
 
 // checkSites asks an agent of headquarters what the end of the old authorities means for the sites.
-func (a *app) checkSites(ctx context.Context, end retirement) (view.RotationSites, error) {
+func (a *app) checkSites(ctx context.Context, retiring retirement) (view.RotationSites, error) {
 	if a.flags.timeout == 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, siteCheckTime, fmt.Errorf("no agent answered within %s", siteCheckTime))
@@ -150,10 +151,10 @@ func (a *app) checkSites(ctx context.Context, end retirement) (view.RotationSite
 		return view.RotationSites{}, errors.New("the agent knows only itself: " + tree.GetNoRoot())
 	case !slices.ContainsFunc(tree.GetGroups(), isHeadquarters):
 		return view.RotationSites{}, errors.New("the agent is not at headquarters, so it knows only some sites")
-	case !end.concerns(tree):
-		return view.RotationSites{}, errors.New("the agent is of a fabric that does not use this CA")
+	case !retiring.mayAffect(tree):
+		return view.RotationSites{}, errors.New("the agent belongs to a fabric that does not use this CA")
 	}
-	return end.sitesOf(tree), nil
+	return retiring.sitesOf(tree), nil
 }
 
 // refuseToFinish names the sites that keep a rotation from finishing, and what to do.
@@ -163,9 +164,10 @@ func refuseToFinish(dir string, sites view.RotationSites) error {
 		what = append(what, "these sites would be cut off, because they have no certificate of the new CA and can't renew theirs: "+
 			sites.CutOff.String())
 		first := sites.CutOff[0]
-		hint = append(hint, "Give each a new certificate, with the --dns and --ip of its old one. For example, copy the files from this command to the site:",
-			screen.Clean(fmt.Sprintf("  fanoutctl ca issue --ca-dir %s --group %s --site %[3]s --out %[3]s",
-				phrase.ShellQuote(dir), phrase.ShellQuote(first.Group), phrase.ShellQuote(first.Site))))
+		example := fmt.Sprintf("  fanoutctl ca issue --ca-dir %s --group %s --site %[3]s --out %[3]s",
+			phrase.ShellQuote(dir), phrase.ShellQuote(first.Group), phrase.ShellQuote(first.Site))
+		hint = append(hint, "Give each a new certificate, with the --dns and --ip of its old one. "+
+			"For example, copy the files from this command to the site:", screen.Clean(example))
 	}
 	if len(sites.Unknown) > 0 {
 		what = append(what, "these sites may be cut off, because they have not reported which CA their certificates are from: "+

@@ -8,7 +8,7 @@ import (
 // FinishedRotation is the document of `ca rotate --finish`.
 type FinishedRotation struct {
 	RotatedAuthority
-	// Checked: an agent of headquarters was asked about the sites. Otherwise the lists are empty.
+	// Checked is true if an agent of headquarters was asked about the sites. Otherwise the lists are empty.
 	Checked bool `json:"checked"`
 	RotationSites
 }
@@ -19,7 +19,8 @@ type RotationSites struct {
 	CutOff RotationSiteList `json:"cutOff,omitempty"`
 	// Unknown have not reported the authority of their certificates, and may not get a new one by themselves.
 	Unknown RotationSiteList `json:"unknown,omitempty"`
-	// TrustOld trust the old authority until somebody replaces their file. Those that have not reported it are included.
+	// TrustOld trust the old authority until somebody replaces their file in tls.ca. The list includes the sites that
+	// have not reported whom they trust.
 	TrustOld RotationSiteList `json:"trustOld,omitempty"`
 }
 
@@ -30,7 +31,7 @@ type RotationSite struct {
 	Group string `json:"group"`
 }
 
-// RotationSiteList is a list of RotationSites.
+// RotationSiteList is one of the lists in RotationSites.
 type RotationSiteList []RotationSite
 
 // String names all sites with their groups.
