@@ -19,9 +19,11 @@ type Setup struct {
 	Group string `yaml:"group"`
 	// Forbidden is the group from which it must not pull: headquarters, unless that is a source.
 	Forbidden string `yaml:"forbidden,omitempty"`
-	// Names stand for headquarters in the names of images, and Foreign for other registries.
-	Names      []string   `yaml:"names"`
-	Foreign    []string   `yaml:"foreign,omitempty"`
+	// Names are the hosts of headquarters, as they appear in the names of images.
+	Names []string `yaml:"names"`
+	// Foreign are the hosts of other registries, whose images headquarters keeps in projects.
+	Foreign []string `yaml:"foreign,omitempty"`
+	// Registries are those of Group.
 	Registries []Registry `yaml:"registries"`
 	// Files are the paths of the other files.
 	Files []string `yaml:"files"`
@@ -40,7 +42,7 @@ type Registry struct {
 // SetupFile returns the path of a runtime's Setup on a node.
 func SetupFile(runtime string) string { return "/etc/fanout-node/" + runtime + ".setup" }
 
-// addSetup adds the Setup for the files so far.
+// addSetup adds the Setup. Call it last, because it lists the files that were added before.
 func (m *Mirror) addSetup(group string) error {
 	setup := Setup{Group: group, Forbidden: grouppath.Headquarters(group)}
 	for _, name := range m.Names {

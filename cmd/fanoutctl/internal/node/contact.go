@@ -63,7 +63,7 @@ func (c *checker) contact(ctx context.Context, r mirror.Registry) contact {
 	return contact{usable: true}
 }
 
-// authorities returns those of the system together with those for a registry.
+// authorities returns the CAs of the system, and those that the node has for a registry.
 func (c *checker) authorities(r mirror.Registry) (*x509.CertPool, error) {
 	roots, err := x509.SystemCertPool()
 	if err != nil {
@@ -105,9 +105,9 @@ func unreachable(r mirror.Registry, err error) *problem {
 		fix: "start the registry of " + r.Site + ", or open its port for this node"}
 }
 
-// verify returns why a node refuses a chain of certificates; nil: it does not.
+// verify returns why a node refuses a chain of certificates, or nil if it accepts the chain.
 func verify(chain []*x509.Certificate, host string, roots *x509.CertPool, now, siteNow time.Time) *problem {
-	at := func(t time.Time) error {
+	verifyAt := func(t time.Time) error {
 		o := x509.VerifyOptions{DNSName: host, Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: t}
 		for _, cert := range chain[1:] {
 			o.Intermediates.AddCert(cert)
@@ -115,10 +115,10 @@ func verify(chain []*x509.Certificate, host string, roots *x509.CertPool, now, s
 		_, err := chain[0].Verify(o)
 		return err
 	}
-	if at(now) == nil {
+	if verifyAt(now) == nil {
 		return nil
 	}
-	err := at(siteNow)
+	err := verifyAt(siteNow)
 	var invalid x509.CertificateInvalidError
 	switch {
 	case err == nil:

@@ -13,7 +13,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
 )
 
-// containerd knows the traps in containerd's configuration.
+// containerd is a CRI runtime whose configuration can be checked, too.
 type containerd struct {
 	cri
 	config string // empty: the usual file
@@ -25,9 +25,9 @@ func (c containerd) inspect(ctx context.Context) (*problem, error) {
 	// Version 2 does not show these settings through the CRI. The dump has the file's imports and the defaults.
 	dump, dumpErr := output(ctx, "containerd", "--config", file, "config", "dump")
 	if dumpErr != nil {
-		return nil, err // it may not be in PATH, and the pulls decide anyway
+		return nil, err // containerd may not be in PATH. The pulls still show whether it uses the files.
 	}
-	return containerdTrap(dump, file), err
+	return badContainerdSetting(dump, file), err
 }
 
 // The plugins that pull images for the kubelet, in containerd 1 and 2.
@@ -36,8 +36,8 @@ const (
 	imagePlugin2 = "io.containerd.cri.v1.images"
 )
 
-// containerdTrap returns why a configuration keeps containerd from reading the node's files; nil: nothing is known.
-func containerdTrap(dump []byte, file string) *problem {
+// badContainerdSetting returns the setting that keeps containerd from reading the node's files, or nil if it finds none.
+func badContainerdSetting(dump []byte, file string) *problem {
 	var config struct {
 		Disabled []string `toml:"disabled_plugins"`
 		Plugins  map[string]struct {

@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// docker knows which engines of Docker ignore hosts.toml.
+// docker is a program whose engine is checked, too, because some engines ignore hosts.toml.
 type docker struct{ program }
 
 // dockerInfo is a part of what "docker info" prints.
@@ -32,10 +32,10 @@ func (d docker) inspect(ctx context.Context) (*problem, error) {
 	if len(info.ServerErrors) > 0 { // some versions succeed without an engine
 		return nil, errors.New(strings.Join(info.ServerErrors, "; "))
 	}
-	return info.trap(), nil
+	return info.badSetting(), nil
 }
 
-func (info dockerInfo) trap() *problem {
+func (info dockerInfo) badSetting() *problem {
 	const firstWithHostsFiles = 28
 	number, _, _ := strings.Cut(info.ServerVersion, ".")
 	major, err := strconv.Atoi(number)

@@ -1,8 +1,8 @@
 // Package node checks whether a node's container runtime pulls from the node's site.
 //
-// A pull decides. The runtime is asked for an image under each name that "fanoutctl mirror" has set up, and only the
-// node's group has that image. It is also asked for an image that only headquarters has, and must not get that. The
-// other checks explain a failure: the files, a connection of our own to each registry, and the runtime's settings.
+// The main check is a real pull. Under each name that "fanoutctl mirror" has set up, the runtime must get an image that
+// only the node's group has. It must not get an image that only headquarters has. The other checks explain a failure.
+// They look at the files, at a direct connection to each registry, and at the runtime's settings.
 package node
 
 import (
@@ -136,18 +136,22 @@ func (c *checker) run(ctx context.Context) {
 	usable := c.checkRegistries(ctx)
 	askCtx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
-	trap, err := c.runtime.inspect(askCtx)
+	badSetting, err := c.runtime.inspect(askCtx)
 	if err != nil {
 		c.report("runtime", view.CheckFail, &problem{cause: "runtime", detail: c.name + " does not answer",
 			fix: c.runtime.startHint(), err: err})
 	}
-	proven := err == nil && len(usable) > 0 && c.checkPulls(ctx, usable, trap)
-	switch {
-	case trap == nil:
-	case proven: // this version is not affected, or it has not read the setting yet
-		c.report("settings", view.CheckWarn, trap)
-	default:
-		c.report("settings", view.CheckFail, trap)
+	pullsFromSite := false
+	if err == nil && len(usable) > 0 {
+		pullsFromSite = c.checkPulls(ctx, usable, badSetting)
+	}
+	if badSetting == nil {
+		return
+	}
+	if pullsFromSite { // this version is not affected, or it has not read the setting yet
+		c.report("settings", view.CheckWarn, badSetting)
+	} else {
+		c.report("settings", view.CheckFail, badSetting)
 	}
 }
 
@@ -173,7 +177,8 @@ func (c *checker) checkRegistries(ctx context.Context) (usable []mirror.Registry
 		}
 	}
 	for i, r := range c.setup.Registries {
-		switch check, p := "site "+r.Site, contacts[i].problem; {
+		check, p := "site "+r.Site, contacts[i].problem
+		switch {
 		case p == nil:
 			c.pass(check, r.URL+" answers")
 		case len(usable) > 0:

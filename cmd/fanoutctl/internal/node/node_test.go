@@ -34,14 +34,14 @@ func must(t *testing.T, err error) {
 // fakeRuntime gets the probes of some groups, and one more image.
 type fakeRuntime struct {
 	cri
-	groups []string
-	image  string
-	trap   *problem
-	down   error
-	images map[string]bool
+	groups     []string
+	image      string
+	badSetting *problem
+	down       error
+	images     map[string]bool
 }
 
-func (f *fakeRuntime) inspect(context.Context) (*problem, error) { return f.trap, f.down }
+func (f *fakeRuntime) inspect(context.Context) (*problem, error) { return f.badSetting, f.down }
 
 func (f *fakeRuntime) pull(_ context.Context, image string) error {
 	found := image == f.image
@@ -143,16 +143,16 @@ func TestCheck(t *testing.T) {
 		{"the clock is before the certificate", func(_ *testing.T, s *scene) { s.now = func() time.Time { return time.Unix(-1, 0) } },
 			"site gd-a fail clock"},
 		{"the runtime is down", func(_ *testing.T, s *scene) { s.fake.down = errors.New("down") }, "site gd-a ok, runtime fail runtime"},
-		{"it ignores the files", func(_ *testing.T, s *scene) { s.fake.groups, s.fake.trap = []string{"hq"}, colon },
+		{"it ignores the files", func(_ *testing.T, s *scene) { s.fake.groups, s.fake.badSetting = []string{"hq"}, colon },
 			"site gd-a ok, pull hq.test fail pull, settings fail config-path-colon"},
-		{"a trap has no effect", func(_ *testing.T, s *scene) { s.fake.trap = colon },
+		{"a bad setting has no effect", func(_ *testing.T, s *scene) { s.fake.badSetting = colon },
 			"site gd-a ok, " + pulls + ", settings warn config-path-colon"},
 		{"it falls back", func(_ *testing.T, s *scene) { s.fake.groups = []string{"hq/gd", "hq"} },
 			"site gd-a ok, " + pulls + ", fallback hq.test fail fallback"},
 		{"it may fall back", func(_ *testing.T, s *scene) { s.fake.groups, s.setup.Forbidden = []string{"hq/gd", "hq"}, "" },
 			"site gd-a ok, " + pulls},
 		{"Harbor without a login", func(t *testing.T, s *scene) { s.useHarbor(t) }, "site gd-a ok, pull warn unproven"},
-		{"Harbor and a trap", func(t *testing.T, s *scene) { s.useHarbor(t); s.fake.trap = colon },
+		{"Harbor and a bad setting", func(t *testing.T, s *scene) { s.useHarbor(t); s.fake.badSetting = colon },
 			"site gd-a ok, pull warn unproven, settings fail config-path-colon"},
 		{"Harbor with a login", func(t *testing.T, s *scene) { s.useHarbor(t); s.User, s.Password = "u", "secret" },
 			"site gd-a ok, pull hq.test ok, pull foreign.test warn unproven"},
@@ -191,7 +191,7 @@ func (stuckRuntime) pull(ctx context.Context, _ string) error {
 func TestPull_TakesTooLong(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, began := checker{runtime: stuckRuntime{}}, time.Now()
-		p := c.failedPull(evidence{}, c.try(t.Context(), "hq.test/app:1"), nil)
+		p := c.failedPull(testImage{}, c.try(t.Context(), "hq.test/app:1"), nil)
 		if took := time.Since(began); p.cause != "slow" || took != pullTime {
 			t.Errorf("after %s: %+v", took, p)
 		}
@@ -256,7 +256,7 @@ func causeOf(p *problem) string {
 	return p.cause
 }
 
-func TestContainerdTrap(t *testing.T) {
+func TestBadContainerdSetting(t *testing.T) {
 	const (
 		v1     = "[plugins.\"io.containerd.grpc.v1.cri\".registry]\n"
 		v2     = "[plugins.'io.containerd.grpc.v1.cri']\n[plugins.'io.containerd.cri.v1.images'.registry]\n"
@@ -276,13 +276,13 @@ func TestContainerdTrap(t *testing.T) {
 		"disabled_plugins = ['io.containerd.grpc.v1.cri']\n" + v2 + ours: "cri-disabled",
 		"no TOML": "",
 	} {
-		if got := causeOf(containerdTrap([]byte(dump), "config.toml")); got != want {
+		if got := causeOf(badContainerdSetting([]byte(dump), "config.toml")); got != want {
 			t.Errorf("got %q, want %q for:\n%s", got, want, dump)
 		}
 	}
 }
 
-func TestDockerTrap(t *testing.T) {
+func TestBadDockerSetting(t *testing.T) {
 	store := [][2]string{{"driver-type", "io.containerd.snapshotter.v1"}}
 	for _, tt := range []struct {
 		info dockerInfo
@@ -293,7 +293,7 @@ func TestDockerTrap(t *testing.T) {
 		{dockerInfo{ServerVersion: "27.5.1", DriverStatus: store}, "old-runtime"},
 		{dockerInfo{ServerVersion: "28.2.2", DriverStatus: [][2]string{{"Backing Filesystem", "extfs"}}}, "classic-store"},
 	} {
-		if got := causeOf(tt.info.trap()); got != tt.want {
+		if got := causeOf(tt.info.badSetting()); got != tt.want {
 			t.Errorf("%+v: got %q, want %q", tt.info, got, tt.want)
 		}
 	}
@@ -306,7 +306,7 @@ func FuzzParse(f *testing.F) {
 		if setup, err := parseSetup(data); err == nil && len(setup.Registries) == 0 {
 			t.Error("a setup without a registry is accepted")
 		}
-		if p := containerdTrap(data, "config.toml"); p != nil && p.fix == "" {
+		if p := badContainerdSetting(data, "config.toml"); p != nil && p.fix == "" {
 			t.Errorf("%s has no fix", p.cause)
 		}
 	})

@@ -16,48 +16,48 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// evidence is an image that only the node's group has.
-type evidence struct {
-	images []string // its names after that of a registry; the runtime must get it by one of them
+// testImage is an image that only the node's group has: the probe, or the marker of a site.
+type testImage struct {
+	refs   []string // its possible repositories, with the tag; the runtime must get it by one of them
 	source string   // the group or the site that has it
-	// isMarker: it is the marker of a site, which has no place in the project of a foreign registry.
+	// isMarker is true for a marker. A node can't pull that under the name of a foreign registry.
 	isMarker bool
 }
 
-// checkPulls reports whether the runtime has pulled from the site, and no pull has gone wrong. trap may be nil.
-func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, trap *problem) (proven bool) {
-	e, lack := c.findEvidence(ctx, usable)
-	if lack != nil {
-		c.report("pull", view.CheckWarn, lack)
-		c.checkFallback(ctx, trap)
+// checkPulls reports whether the runtime has pulled from the site, and no pull has gone wrong. badSetting may be nil.
+func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badSetting *problem) bool {
+	image, whyNone := c.findTestImage(ctx, usable)
+	if whyNone != nil {
+		c.report("pull", view.CheckWarn, whyNone)
+		c.checkFallback(ctx, badSetting)
 		return false
 	}
 	for _, name := range slices.Concat(c.setup.Names, c.setup.Foreign) {
 		check := "pull " + name
-		if e.isMarker && slices.Contains(c.setup.Foreign, name) {
+		if image.isMarker && slices.Contains(c.setup.Foreign, name) {
 			c.report(check, view.CheckWarn, &problem{cause: "unproven",
 				detail: "not tried, because the site's registry has no test image for a foreign name"})
 			continue
 		}
-		if err := c.tryAny(ctx, name, e.images); err != nil {
-			c.report(check, view.CheckFail, c.failedPull(e, err, trap))
+		if err := c.tryAny(ctx, name, image.refs); err != nil {
+			c.report(check, view.CheckFail, c.failedPull(image, err, badSetting))
 			return false // the other names would fail in the same way, and may take as long
 		}
-		c.pass(check, "comes from "+e.source)
+		c.pass(check, "comes from "+image.source)
 	}
-	return c.checkFallback(ctx, trap)
+	return c.checkFallback(ctx, badSetting)
 }
 
-// failedPull explains a pull that failed. A trap in the settings has its own fix.
-func (c *checker) failedPull(e evidence, err error, trap *problem) *problem {
+// failedPull explains a pull that failed. It gives no fix if there is a bad setting, which is reported with its own.
+func (c *checker) failedPull(image testImage, err error, badSetting *problem) *problem {
 	const proxyHint = "if it uses an HTTP proxy, add the site to its NO_PROXY"
-	p := &problem{cause: "pull", detail: "the runtime did not get an image that " + e.source + " has", err: err,
+	p := &problem{cause: "pull", detail: "the runtime did not get an image that " + image.source + " has", err: err,
 		fix: c.runtime.reloadHint() + "; " + proxyHint}
 	if errors.Is(err, errSlow) {
 		p = &problem{cause: "slow", detail: fmt.Sprintf("the runtime did not get an empty image within %s", pullTime),
 			fix: "the runtime waits for a machine that does not answer: start it, or set up the node without it; " + proxyHint}
 	}
-	if trap != nil {
+	if badSetting != nil {
 		p.fix = ""
 	}
 	return p
@@ -65,9 +65,9 @@ func (c *checker) failedPull(e evidence, err error, trap *problem) *problem {
 
 var errSlow = errors.New("the pull takes too long")
 
-// checkFallback reports false if the runtime gets an image from headquarters. It can't while the link is down, or if
-// headquarters has no embedded registry, so there is nothing to say if the pull fails.
-func (c *checker) checkFallback(ctx context.Context, trap *problem) bool {
+// checkFallback returns false if the runtime gets an image from headquarters. A pull that fails proves nothing, and is not
+// reported: it also fails while the link is down, or if headquarters has no embedded registry.
+func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 	if c.setup.Forbidden == "" {
 		return true
 	}
@@ -78,7 +78,7 @@ func (c *checker) checkFallback(ctx context.Context, trap *problem) bool {
 			continue
 		}
 		p := &problem{cause: "fallback", detail: "the runtime gets from headquarters what the site lacks, also before its wave"}
-		if trap == nil {
+		if badSetting == nil {
 			p.fix = "remove other sources for " + name + " from the runtime's settings, and " + c.runtime.reloadHint()
 		}
 		c.report("fallback "+name, view.CheckFail, p)
@@ -103,7 +103,8 @@ func (c *checker) tryAny(ctx context.Context, name string, images []string) (fir
 
 // try lets the runtime pull an image, and removes it again.
 func (c *checker) try(ctx context.Context, image string) error {
-	// A deadline would be sent to the runtime, which may then fail just before it.
+	// The context has no deadline, because gRPC would send it to the runtime. The runtime might then fail first, and its
+	// error would hide errSlow.
 	pullCtx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	timer := time.AfterFunc(pullTime, func() { stop(errSlow) })
@@ -120,33 +121,34 @@ func (c *checker) try(ctx context.Context, image string) error {
 	return nil
 }
 
-// findEvidence asks the registries what they have: the probe, or else the marker of their site.
-func (c *checker) findEvidence(ctx context.Context, usable []mirror.Registry) (evidence, *problem) {
+// findTestImage returns the probe if a registry serves it, or else the marker of a site. The problem says why there is
+// neither.
+func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (testImage, *problem) {
 	for _, r := range usable {
 		if tag := probe.NewTag(c.setup.Group); c.has(ctx, r, probe.Repository, tag) == nil {
-			return evidence{images: []string{probe.Repository + ":" + tag}, source: c.setup.Group}, nil
+			return testImage{refs: []string{probe.Repository + ":" + tag}, source: c.setup.Group}, nil
 		}
 	}
-	lack := &problem{cause: "unproven"}
+	whyNone := &problem{cause: "unproven"}
 	if goruntime.GOARCH != "amd64" {
-		lack.detail = "not tried, because the site's marker is an image for amd64"
-		return evidence{}, lack
+		whyNone.detail = "not tried, because the site's marker is an image for amd64"
+		return testImage{}, whyNone
 	}
 	for _, r := range usable {
 		tag := registry.MarkerTag(r.Site)
-		if lack.err = c.has(ctx, r, r.Marker, tag); lack.err == nil {
+		if whyNone.err = c.has(ctx, r, r.Marker, tag); whyNone.err == nil {
 			// If the site has renamed the repository, the node's files may or may not translate the name.
-			images := slices.Compact([]string{registry.MarkerRepository + ":" + tag, r.Marker + ":" + tag})
-			return evidence{images: images, source: r.Site, isMarker: true}, nil
+			refs := slices.Compact([]string{registry.MarkerRepository + ":" + tag, r.Marker + ":" + tag})
+			return testImage{refs: refs, source: r.Site, isMarker: true}, nil
 		}
-		lack.detail = fmt.Sprintf("not tried, because %s does not serve the marker of %s", r.URL, r.Site)
-		lack.fix = "check that this is the site's registry, and run: fanoutctl doctor " + r.Site
-		if errors.Is(lack.err, registry.ErrUnauthorized) || errors.Is(lack.err, registry.ErrDenied) {
-			lack.detail = fmt.Sprintf("not tried, because %s needs a valid login for %s", r.URL, r.Marker)
-			lack.fix = "pass --username and --password-file of an account that may pull " + r.Marker
+		whyNone.detail = fmt.Sprintf("not tried, because %s does not serve the marker of %s", r.URL, r.Site)
+		whyNone.fix = "check that this is the site's registry, and run: fanoutctl doctor " + r.Site
+		if errors.Is(whyNone.err, registry.ErrUnauthorized) || errors.Is(whyNone.err, registry.ErrDenied) {
+			whyNone.detail = fmt.Sprintf("not tried, because %s needs a valid login for %s", r.URL, r.Marker)
+			whyNone.fix = "pass --username and --password-file of an account that may pull " + r.Marker
 		}
 	}
-	return evidence{}, lack
+	return testImage{}, whyNone
 }
 
 // has returns nil if a registry serves a tag.

@@ -11,30 +11,31 @@ import (
 
 // runtime is a container runtime on this machine.
 type runtime interface {
-	// inspect returns a trap in its settings, if it knows one, and an error if the runtime does not answer.
-	inspect(ctx context.Context) (trap *problem, err error)
-	// pull asks a registry, also if the node has the image.
+	// inspect returns a setting that keeps it from using the node's files, or nil. The error is set if it does not answer.
+	inspect(ctx context.Context) (badSetting *problem, err error)
+	// pull asks a registry for an image, even if the node has it.
 	pull(ctx context.Context, image string) error
 	remove(ctx context.Context, image string) error
-	// startHint says how to get an answer from it, and reloadHint how to make it read its files.
+	// startHint is the fix if it does not answer.
 	startHint() string
+	// reloadHint says how to make it read its files again.
 	reloadHint() string
 }
 
 func newRuntime(name string, o Options) runtime {
 	const rancherSocket = "/run/k3s/containerd/containerd.sock" // RKE2 uses it, too
-	at := func(socket, reload string) cri {
+	criAt := func(socket, reload string) cri {
 		return cri{socket: cmp.Or(o.Socket, socket), reload: reload, user: o.User, password: o.Password}
 	}
 	switch name {
 	case "containerd":
-		return containerd{at("/run/containerd/containerd.sock", "restart containerd"), o.ContainerdConfig}
+		return containerd{criAt("/run/containerd/containerd.sock", "restart containerd"), o.ContainerdConfig}
 	case "k3s":
-		return at(rancherSocket, "restart k3s or k3s-agent")
+		return criAt(rancherSocket, "restart k3s or k3s-agent")
 	case "rke2":
-		return at(rancherSocket, "restart rke2-server or rke2-agent")
+		return criAt(rancherSocket, "restart rke2-server or rke2-agent")
 	case "cri-o":
-		return at("/run/crio/crio.sock", "reload CRI-O")
+		return criAt("/run/crio/crio.sock", "reload CRI-O")
 	case "docker":
 		return docker{program{name, "restart Docker"}}
 	}
