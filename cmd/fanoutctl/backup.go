@@ -33,7 +33,7 @@ Run the command on the machine or in the pod of an agent of headquarters, as roo
 user. To restore, run "fanoutctl restore FILE" on the new machine, start the agent, and run
 "fanoutctl catalog restore FILE". docs/backup.md has all steps.`,
 		Example: `  fanoutctl backup /backup/headquarters.tar
-  kubectl exec fanout-hq-0 -- fanoutctl backup --config /var/lib/fanoutd/config/fanoutd.yaml - > headquarters.tar`,
+  kubectl -n fanout exec hq-0 -- fanoutctl backup - > headquarters.tar`,
 		Args:              args(1, 1, "one FILE"),
 		ValidArgsFunction: completeFiles,
 		RunE:              func(cmd *cobra.Command, args []string) error { return a.backUp(cmd.Context(), config, args[0]) },

@@ -75,7 +75,7 @@ The leader of headquarters needs free space for a copy of the catalog in its dat
 If the restore is interrupted, nothing can be published until you run it again.`,
 		Example: `  fanoutctl --server hq-a:7400 catalog restore /backup/catalog
   gunzip < /backup/catalog.gz | fanoutctl catalog restore -
-  kubectl exec -i fanout-hq-0 -- fanoutctl catalog restore - < headquarters.tar`,
+  kubectl -n fanout exec -i hq-0 -- fanoutctl catalog restore - < headquarters.tar`,
 		Args:              args(1, 1, "one FILE"),
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -277,8 +277,8 @@ func replaceFile(name string, write func(io.Writer) error) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// tempCatalog creates a temporary file. It uses dataDir if the usual directory can't be written, as in a pod. done closes
-// and removes the file.
+// tempCatalog creates a temporary file. It uses dataDir if the usual directory can't be written, as in a read-only
+// container. done closes and removes the file.
 func tempCatalog(dataDir string) (f *os.File, done func(), err error) {
 	const prefix = "fanout-catalog-"
 	f, err = os.CreateTemp("", prefix)

@@ -92,10 +92,7 @@ func (a *app) prepareRelease(req *adminv1.StartRolloutRequest, file string) erro
 	if err != nil {
 		return err
 	}
-	name := file
-	if file == "-" {
-		name = "stdin"
-	}
+	name := inputName(file)
 	r, err := plan.ParseRelease(name, data, time.LoadLocation)
 	if err != nil {
 		return err

@@ -40,7 +40,7 @@ fanoutd, but does not start it.
 Afterwards start the agent, and run "fanoutctl catalog restore" with the same FILE. docs/backup.md
 has all steps.`,
 		Example: `  fanoutctl restore /backup/headquarters.tar
-  kubectl exec -i fanout-hq-0 -- fanoutctl restore - < headquarters.tar`,
+  kubectl -n fanout exec -i hq-0 -- fanoutctl restore - < headquarters.tar`,
 		Args:              args(1, 1, "one FILE"),
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -67,19 +67,24 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	if err != nil {
 		return err
 	}
-	doc := view.RestoredFiles{SchemaVersion: view.SchemaVersion, Config: file, Written: []string{}, Kept: plan.Kept, Changes: changes,
-		Start: "fanoutd --config " + phrase.ShellQuote(file), Next: "fanoutctl catalog restore " + phrase.ShellQuote(name)}
+	doc := view.RestoredFiles{
+		SchemaVersion: view.SchemaVersion, Config: file, Written: []string{}, Kept: plan.Kept, Changes: changes,
+		Start: "fanoutd --config " + phrase.ShellQuote(file),
+		Next:  "fanoutctl catalog restore " + phrase.ShellQuote(name),
+	}
 	var dataDirs []string
 	if cfg, err := config.Parse(file, archive.Config.Data, os.LookupEnv); err != nil {
 		fmt.Fprintln(a.stderr, "Warning: correct this before you start the agent: "+screen.Clean(err.Error()))
 	} else {
 		dataDirs = []string{cfg.DataDir, cfg.Registry.Data}
-		if cfg.Fabric.Socket != dataSocket && cfg.Fabric.Socket != runSocket {
+		hasUsualSocket := cfg.Fabric.Socket == dataSocket || cfg.Fabric.Socket == runSocket
+		if !hasUsualSocket {
 			doc.Next += " --server " + phrase.ShellQuote("unix:"+cfg.Fabric.Socket)
 		}
 	}
 	if systemd := service.Find(filepath.Dir(file)); systemd != nil && !noService {
-		if err := prepareService(ctx, systemd, dataDirs); err != nil { // first, because it creates the owner of the files
+		// The service comes before the files, because its account must exist to own them.
+		if err := prepareService(ctx, systemd, dataDirs); err != nil {
 			return err
 		}
 		doc.Start, _ = systemd.StartCommand()
@@ -131,7 +136,7 @@ func (a *app) openBackup(name string) (io.ReadCloser, error) {
 	return io.NopCloser(in), nil
 }
 
-// inputName returns how messages call the argument FILE.
+// inputName returns the name of the argument FILE for messages.
 func inputName(name string) string {
 	if name == "-" {
 		return "stdin"
@@ -176,7 +181,8 @@ func dirFlags(plan *backup.Plan) string {
 	for _, path := range paths {
 		covers := func(dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
 		if !slices.ContainsFunc(dirs, covers) {
-			dirs, flags = append(dirs, path), append(flags, "--dir "+phrase.ShellQuote(path))
+			dirs = append(dirs, path)
+			flags = append(flags, "--dir "+phrase.ShellQuote(path))
 		}
 	}
 	return strings.Join(flags, " ")

@@ -18,7 +18,7 @@ var (
 	standIn  = regexp.MustCompile(`fanout-variable-(\w+)-`)
 )
 
-// StartAlone changes the configuration so that its agent can found a new headquarters: it does not wait for the other
+// StartAlone changes the configuration so that its agent can start a new headquarters: it does not wait for the other
 // members, and publishes nothing before the catalog is restored. It returns a sentence for each change. A file that needs
 // none stays exactly as it is.
 func (a *Archive) StartAlone() (changes []string, err error) {

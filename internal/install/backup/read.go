@@ -24,10 +24,10 @@ const (
 )
 
 var (
-	// ErrNoBackup is the error for a file that Contents.Write has not written.
-	ErrNoBackup = errors.New(`it is not a file from "fanoutctl backup"`)
-	// ErrTruncated is the error for a backup of which the end is missing.
-	ErrTruncated = errors.New("the backup ends early")
+	// errNoBackup is the error for a file that Contents.Write has not written.
+	errNoBackup = errors.New(`it is not a file from "fanoutctl backup"`)
+	// errTruncated is the error for a backup of which the end is missing.
+	errTruncated = errors.New("the backup ends early")
 )
 
 // File is one file of a backup.
@@ -53,31 +53,36 @@ type Archive struct {
 // Read reads a backup up to its catalog, which comes last.
 func Read(r io.Reader) (*Archive, error) {
 	buffered := bufio.NewReader(r)
-	switch is, err := isArchive(buffered); {
-	case err != nil:
+	isTar, err := isArchive(buffered)
+	if err != nil {
 		return nil, err
-	case !is:
-		return nil, ErrNoBackup
+	}
+	if !isTar {
+		return nil, errNoBackup
 	}
 	entries := tar.NewReader(buffered)
 	var all []File
-	for room := int64(maxFileBytes); ; {
+	room := int64(maxFileBytes)
+	for {
 		header, err := entries.Next()
 		if err != nil {
 			return nil, readError(err)
 		}
 		if !filepath.IsLocal(header.Name) {
-			return nil, fmt.Errorf("%w: it has the path %q", ErrNoBackup, header.Name)
+			return nil, fmt.Errorf("%w: it has the path %q", errNoBackup, header.Name)
 		}
 		path := filepath.Join("/", header.Name)
-		if len(all) > 0 && path == catalogBeside(all[0].Path) {
-			return &Archive{Config: all[0], Files: all[1:], Catalog: &lastEntry{entry: entries, rest: buffered, size: header.Size}}, nil
+		isCatalog := len(all) > 0 && path == catalogBeside(all[0].Path)
+		if isCatalog {
+			catalog := &lastEntry{entry: entries, rest: buffered, size: header.Size}
+			return &Archive{Config: all[0], Files: all[1:], Catalog: catalog}, nil
 		}
 		if header.Typeflag != tar.TypeReg { // a configuration may name /dev/null
 			continue
 		}
-		if room -= header.Size + tarBlock; room < 0 {
-			return nil, fmt.Errorf("%w: its files have more than %d MiB", ErrNoBackup, maxFileBytes>>20)
+		room -= header.Size + tarBlock
+		if room < 0 {
+			return nil, fmt.Errorf("%w: its files have more than %d MiB", errNoBackup, maxFileBytes>>20)
 		}
 		data, err := io.ReadAll(entries)
 		if err != nil {
@@ -91,7 +96,7 @@ func Read(r io.Reader) (*Archive, error) {
 // CatalogIn returns the catalog in a backup. Anything else is returned as it is, since it may be a saved catalog.
 func CatalogIn(r io.Reader) (io.Reader, error) {
 	buffered := bufio.NewReader(r)
-	if is, err := isArchive(buffered); !is {
+	if isTar, err := isArchive(buffered); !isTar {
 		return buffered, err
 	}
 	archive, err := Read(buffered)
@@ -110,15 +115,16 @@ func isArchive(r *bufio.Reader) (bool, error) {
 	return err == nil && bytes.HasSuffix(start, []byte(tarMagic)), err
 }
 
-// readError explains an error in a place where the archive must continue.
+// readError turns an end of input into errTruncated. Use it where the archive must continue.
 func readError(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return ErrTruncated
+		return errTruncated
 	}
 	return err
 }
 
-// lastEntry reads the last entry of an archive, and then checks the archive's end. Package tar does not require one.
+// lastEntry reads the last entry of an archive, and then checks that the two empty blocks follow. Package tar also
+// accepts an archive without them, which may have been cut short.
 type lastEntry struct {
 	entry, rest io.Reader
 	size        int64

@@ -27,7 +27,7 @@ func archiveOf(t testing.TB, content string, names ...string) []byte {
 
 func TestRead_RefusesPathsThatClimb(t *testing.T) {
 	archive := archiveOf(t, "x", "etc/fanout/fanoutd.yaml", "../x", "etc/fanout/catalog.saved")
-	if _, err := Read(bytes.NewReader(archive)); !errors.Is(err, ErrNoBackup) {
+	if _, err := Read(bytes.NewReader(archive)); !errors.Is(err, errNoBackup) {
 		t.Error(err)
 	}
 }

@@ -88,7 +88,8 @@ func (o owner) makeDir(dir string) error {
 	return o.give(dir)
 }
 
-// give changes the owner of a file, if this is root. Names count before numbers, which differ between machines.
+// give changes the owner of a file, if the process runs as root. It prefers the names of the user and the group to their
+// numbers, which differ between machines.
 func (o owner) give(path string) error {
 	if os.Geteuid() != 0 {
 		return nil
