@@ -147,7 +147,8 @@ func (e *hostedRegistry) connect(c *registry.EmbeddedConfig) {
 // them on, so the answer is that of /readyz, as it is from an older agent.
 func (e *hostedRegistry) withReadiness(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if e.readiness == nil || r.URL.Path != "/readyz" || r.URL.Query().Get("for") != "registry" {
+		asksForRegistry := r.URL.Path == "/readyz" && r.URL.Query().Get("for") == "registry"
+		if e.readiness == nil || !asksForRegistry {
 			next.ServeHTTP(w, r)
 			return
 		}

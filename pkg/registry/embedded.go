@@ -44,8 +44,8 @@ type EmbeddedConfig struct {
 	// Private, if set, is a repository that only clients of Embedded.Client can see and use. Other clients then
 	// also don't see hold tags in the lists of other repositories.
 	Private string
-	// Group, if set, is the group of its site. It then serves that group's probe: an empty image, by which a node
-	// finds out where its pulls go.
+	// Group, if set, is the group of the registry's site. The registry then serves that group's probe. That is an
+	// empty image, which a node pulls to find out where its pulls go.
 	Group string
 	// WhyMissing, if set, returns why the registry lacks a tag, in one line, or "". Every client that may pull from
 	// the repository gets that text in its error. It must not block.

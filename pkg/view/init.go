@@ -89,7 +89,7 @@ type FirstPod struct {
 	Site          string `json:"site"`
 	Group         string `json:"group"`
 	User          string `json:"user"`
-	// Password is that with which User pushes to the agent's own registry; empty: there is none.
+	// Password lets User push to the embedded registry. It is empty if the site has none.
 	Password string `json:"password,omitempty"`
 }
 

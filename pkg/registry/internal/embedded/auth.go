@@ -28,9 +28,9 @@ type Auth struct {
 // Without being asked, it never sends one for a push. So with anonymous pulls, clients are asked for a token, which
 // they also get without a password.
 //
-// That concerns only clients that begin at /v2/. containerd and its like begin at a repository, and send a password when
-// a request is refused. They need no token, and get none: Docker with containerd's image store can fail to fetch one,
-// because some versions ignore the CA in certs.d for that request.
+// That concerns only clients that begin at /v2/. Others, such as containerd, begin at a repository, and send a
+// password when a request is refused. They are not asked for a token. Docker with containerd's image store could
+// fail to fetch one, because some versions ignore the CA in certs.d for that request.
 type gate struct {
 	Auth
 	users  *files.Reloaded[*htpasswd.Users] // nil: no passwords

@@ -218,7 +218,8 @@ func (i *Issuer) tokenOf(ctx context.Context, key []byte, id identity.ID) (*cata
 		case why != "":
 			return nil, status.Errorf(codes.PermissionDenied, "this token is not valid: %s; make another one", why)
 		case idOf(t) == id:
-			// Tokens of two groups may have got the same host at the same moment. Within a group, that may be meant.
+			// Two tokens with the same host may have been created at the same moment, so check again. The token does not
+			// record whether it may share hosts within its group, so that is allowed here.
 			return t, i.checkHosts(t, true)
 		case t.GetUser() != "":
 			return nil, status.Errorf(codes.PermissionDenied, "this token is for user %s", t.GetUser())

@@ -44,10 +44,11 @@ func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (t *catalogv1.JoinTok
 }
 
 // checkHosts returns an error if another site has one of a token's hosts, or has a token for it. The catalog also has
-// the sites that are offline. With shared, the sites of the token's own group may have them.
-func (i *Issuer) checkHosts(t *catalogv1.JoinToken, shared bool) (err error) {
+// the sites that are offline. With shareInGroup, the sites of the token's own group may have the same hosts.
+func (i *Issuer) checkHosts(t *catalogv1.JoinToken, shareInGroup bool) (err error) {
 	check := func(group, site, host, fix string) {
-		if site == t.GetSite() || shared && group == t.GetGroup() {
+		mayShare := shareInGroup && group == t.GetGroup()
+		if site == t.GetSite() || mayShare {
 			return
 		}
 		if err == nil && slices.Contains(t.GetRegistryHosts(), host) {

@@ -60,8 +60,8 @@ func (s *Server) reason() string {
 	return fmt.Sprintf("%s (%s); %s", t.GetSummary(), t.GetError(), t.GetMend())
 }
 
-// Start serves until stop is called. handler answers at web, and falls back to s. socket may be nil, since a disk that
-// can't be written has none.
+// Start serves until stop is called. handler answers the requests at web, and should pass on to s those that it does
+// not know. socket may be nil, since a disk that can't be written has none.
 func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop func()) {
 	var serving sync.WaitGroup
 	pages := &http.Server{Handler: guard.OnlyHosts(s.Config.HTTP, handler), ReadTimeout: 10 * time.Second,
