@@ -76,32 +76,11 @@ The access file decides which roles the user has.`,
 			if err := helm.check(cmd.Flags(), req); err != nil {
 				return err
 			}
-			token := join.NewToken()
-			req.Key = token.Key()
 			if ttl != 0 {
 				req.Valid = durationpb.New(time.Duration(ttl))
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				if helm.wanted {
-					if err := helm.complete(ctx, c, req); err != nil {
-						return err
-					}
-				}
-				r, err := a.createToken(ctx, c, req)
-				if err != nil {
-					return err
-				}
-				if hosts := r.GetToken().GetRegistryHosts(); len(hosts) > 0 {
-					fmt.Fprintln(a.stderr, screen.Clean("Anybody on the site's network will be able to pull from "+strings.Join(hosts, ", ")+"."))
-				} else if len(req.RegistryHosts) > 0 {
-					return &advice.Problem{What: "the root of headquarters is too old for --registry-host", Hint: "Upgrade the agents of headquarters."}
-				}
-				a.printWarnings(r.GetWarnings())
-				doc := view.NewTokenOf(r, string(token))
-				if helm.wanted {
-					doc.Command = helm.command(r, token)
-				}
-				return a.print(doc)
+				return a.printNewToken(ctx, c, req, &helm)
 			})
 		},
 	}
@@ -114,6 +93,32 @@ The access file decides which roles the user has.`,
 	helm.flags(cmd.Flags())
 	a.completeFlag(cmd, "group", a.completeGroups)
 	return cmd
+}
+
+// printNewToken creates a token, and prints the line that uses it.
+func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest, helm *helmLine) error {
+	token := join.NewToken()
+	req.Key = token.Key()
+	if helm.wanted {
+		if err := helm.complete(ctx, c, req); err != nil {
+			return err
+		}
+	}
+	r, err := a.createToken(ctx, c, req)
+	if err != nil {
+		return err
+	}
+	if hosts := r.GetToken().GetRegistryHosts(); len(hosts) > 0 {
+		fmt.Fprintln(a.stderr, screen.Clean("Anybody on the site's network will be able to pull from "+strings.Join(hosts, ", ")+"."))
+	} else if len(req.RegistryHosts) > 0 {
+		return &advice.Problem{What: "the root of headquarters is too old for --registry-host", Hint: "Upgrade the agents of headquarters."}
+	}
+	a.printWarnings(r.GetWarnings())
+	doc := view.NewTokenOf(r, string(token))
+	if helm.wanted {
+		doc.Command = helm.command(r, token)
+	}
+	return a.print(doc)
 }
 
 // startTime is how long an agent may take to start and to have a root.
