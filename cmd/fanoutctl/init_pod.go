@@ -30,19 +30,20 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, own *pod.Pod, fl
 	if err != nil {
 		return err
 	}
-	if _, err := os.Lstat(own.String()); err == nil {
+	if _, err := os.Lstat(own.ConfigFile()); err == nil {
 		return &advice.Problem{What: own.Name + " is a site already", Hint: "To check it, run: fanoutctl doctor"}
 	}
-	if !release.Founds() {
+	if !release.MayCreateFabric() {
 		return &advice.Problem{What: "the release of " + own.Name + " belongs to a fabric already",
 			Hint: "To let this pod join it, run at headquarters: fanoutctl token create --helm --group " + release.Group + " --site " + own.Name}
 	}
-	s.Name, s.Group, s.Dir, s.Host, s.RegistryHosts = own.Name, release.Group, own.Dir, own.Host(release), release.RegistryHosts
+	s.Name, s.Group, s.Dir = own.Name, release.Group, own.Dir
+	s.Host, s.RegistryHosts = own.Host(release), release.RegistryHosts
 	s.noService = true
 	if err := s.place(); err != nil {
 		return err
 	}
-	s.Trust, s.TrustKey = "", ""
+	s.Trust, s.TrustKey = "", "" // the chart names the keys in its secret
 	if err := a.checkFlags(s); err != nil {
 		return err
 	}

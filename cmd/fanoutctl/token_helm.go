@@ -14,11 +14,12 @@ import (
 	"github.com/fanout-io/fanout/internal/names/hosts"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/join"
+	"github.com/fanout-io/fanout/pkg/tree"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // podName matches the names that the chart gives its pods: that of the release, and a number.
-var podName = regexp.MustCompile(`^([a-z](?:[a-z0-9-]{0,48}[a-z0-9])?)-([0-6])$`)
+var podName = regexp.MustCompile(`^([a-z](?:[a-z0-9-]{0,48}[a-z0-9])?)-(0|[1-9][0-9]?)$`)
 
 // helmLine builds the helm command that gives a pod its token. With an image it installs a release, and otherwise it
 // changes the one that exists.
@@ -38,6 +39,9 @@ func (h *helmLine) flags(f *pflag.FlagSet) {
 	f.StringVar(&h.namespace, "namespace", "fanout", "with --helm: namespace of the release")
 }
 
+// installs reports whether the line is for a new release. A group that has lost its cluster gets one, too.
+func (h *helmLine) installs() bool { return h.image != "" }
+
 // check checks the flags.
 func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) error {
 	if !h.wanted {
@@ -54,7 +58,10 @@ func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) erro
 		return wrongUsage(fmt.Sprintf("--site %q is not the name of a pod", req.GetSite()),
 			"Write the name of the Helm release and the number of the pod, such as sz-0 for the first pod of the release sz.")
 	}
-	if h.image != "" && number > 0 {
+	if number >= tree.MaxMembers {
+		return wrongUsage(fmt.Sprintf("a group can have at most %d pods", tree.MaxMembers), "Their numbers begin with 0.")
+	}
+	if h.installs() && number > 0 {
 		return wrongUsage("a new release begins with the pod "+release+"-0", "To add "+req.GetSite()+" to its release, leave out --image.")
 	}
 	h.release, h.replicas, h.newHosts = release, number+1, len(req.GetRegistryHosts()) > 0
@@ -74,12 +81,12 @@ func splitPodName(name string) (release string, number int, ok bool) {
 // since one Service is in front of all of them.
 func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.CreateTokenRequest) error {
 	req.ShareHosts = true
-	tree, err := oneTree(ctx, c)
+	fabric, err := oneTree(ctx, c)
 	if err != nil {
 		return err
 	}
 	var members []*adminv1.TreeMember
-	for _, g := range tree.GetGroups() {
+	for _, g := range fabric.GetGroups() {
 		if g.GetGroup() == req.GetGroup() {
 			members = g.GetMembers()
 		}
@@ -99,10 +106,10 @@ func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.
 		}
 	}
 	switch {
-	case h.image == "" && len(members) == 0:
+	case !h.installs() && len(members) == 0:
 		return &advice.Problem{What: req.GetGroup() + " has no pod yet",
 			Hint: "To install its release, name fanout's image with --image. If you have done that, wait until " + h.release + "-0 has joined."}
-	case h.image != "" && h.replicas > 1:
+	case h.installs() && h.replicas > 1:
 		return &advice.Problem{What: req.GetGroup() + " has several pods already",
 			Hint: "To give one of them a token, leave out --image. If their cluster is gone, run: fanoutctl group forget " + req.GetGroup()}
 	}
@@ -114,24 +121,24 @@ func (h *helmLine) command(r *adminv1.CreateTokenResponse, token join.Token) str
 	t := r.GetToken()
 	list := func(items []string) string { return "{" + strings.Join(items, ",") + "}" }
 	words := []string{"helm", "upgrade", h.release, h.chart, "-n", h.namespace, "--reuse-values"}
-	var texts []string // the values that are text, although they may look like numbers
-	if h.image != "" {
+	var stringValues []string // a token can look like a number
+	if h.installs() {
 		words = []string{"helm", "install", h.release, h.chart, "-n", h.namespace, "--create-namespace"}
-		texts = append(texts, "image="+h.image, "fullnameOverride="+h.release, "group="+t.GetGroup())
+		stringValues = append(stringValues, "image="+h.image, "fullnameOverride="+h.release, "group="+t.GetGroup())
 		if len(t.GetRegistryHosts()) > 0 {
-			texts = append(texts, "registry.type=embedded")
+			stringValues = append(stringValues, "registry.type=embedded")
 		}
 	}
-	if len(t.GetRegistryHosts()) > 0 && (h.newHosts || h.image != "") {
-		texts = append(texts, "expose.hosts="+list(t.GetRegistryHosts()))
+	if len(t.GetRegistryHosts()) > 0 && (h.newHosts || h.installs()) {
+		stringValues = append(stringValues, "expose.hosts="+list(t.GetRegistryHosts()))
 	}
 	var sums []string
 	for _, sum := range r.GetAuthorities() {
 		sums = append(sums, join.FormatChecksum(sum))
 	}
-	texts = append(texts, "join.addresses="+list(r.GetAddresses()), "join.authorities="+list(sums),
+	stringValues = append(stringValues, "join.addresses="+list(r.GetAddresses()), "join.authorities="+list(sums),
 		"join.tokens."+t.GetSite()+"="+string(token))
-	words = append(words, "--set", fmt.Sprintf("join.enabled=true,replicas=%d", h.replicas), "--set-string", strings.Join(texts, ","))
+	words = append(words, "--set", fmt.Sprintf("join.enabled=true,replicas=%d", h.replicas), "--set-string", strings.Join(stringValues, ","))
 	for i, word := range words {
 		words[i] = phrase.ShellQuote(word)
 	}

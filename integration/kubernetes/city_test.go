@@ -48,7 +48,7 @@ func TestCity(t *testing.T) {
 
 func (c *city) atHeadquarters(script string) string {
 	c.t.Helper()
-	return c.run(c.Headquarters, script)
+	return c.Headquarters.Must(script)
 }
 
 // publish pushes an image, and waits until all sites have it.
@@ -61,13 +61,13 @@ func (c *city) publish(ref string, image v1.Image, flags string) {
 // setUpNode runs the script with which the node pulls from a site.
 func (c *city) setUpNode(site string) {
 	c.t.Helper()
-	c.run(c.Node, c.atHeadquarters("fanoutctl mirror "+site+" --runtime containerd --name docker.io=hub --script"))
+	c.Node.Must(c.atHeadquarters("fanoutctl mirror " + site + " --runtime containerd --name docker.io=hub --script"))
 }
 
 // giveToken runs the line that "token create" prints.
 func (c *city) giveToken(flags string) (notes string) {
 	c.t.Helper()
-	return c.run(c.Node, c.atHeadquarters("fanoutctl token create --helm --group hq/shenzhen "+flags))
+	return c.Node.Must(c.atHeadquarters("fanoutctl token create --helm --group hq/shenzhen " + flags))
 }
 
 func (c *city) awaitSynced(sites int) {
@@ -90,7 +90,7 @@ func (c *city) startHeadquarters() {
 	c.atHeadquarters(`echo 'authority: {lifetime: 4m}' >~/settings.yaml
 		fanoutctl init --site hq-a --host hq.example.com --registry-host hq.example.com --user root \
 			--dir ~/etc --data-dir ~/data --settings ~/settings.yaml`)
-	c.Headquarters.Serve("fanoutd", c.programs+"/fanoutd", "--config", c.Headquarters.Dir+"/etc/fanoutd.yaml")
+	c.Headquarters.Serve("fanoutd", "fanoutd", "--config", c.Headquarters.Dir+"/etc/fanoutd.yaml")
 	c.await(c.Headquarters, "headquarters is ready", "fanoutd --config ~/etc/fanoutd.yaml --ready")
 
 	c.hq = c.registry(c.Headquarters, "hq.example.com:5000", "~/etc/ca.crt")
@@ -172,7 +172,7 @@ func (c *city) upgrade() {
 	const upgrade = "helm upgrade sz deploy/helm/fanout -n fanout --reuse-values --set image=hq.example.com:5000/infra/fanout:2 "
 	uid := "kubectl -n fanout get pod sz-0 -o 'jsonpath={.metadata.uid}'"
 	before := c.Node.Must(uid)
-	if _, err := c.try(c.Node, upgrade+"--timeout 15s"); err == nil || c.Node.Must(uid) != before {
+	if _, err := c.Node.Shell(nil, upgrade+"--timeout 15s"); err == nil || c.Node.Must(uid) != before {
 		c.t.Fatalf("an upgrade to an image that the city lacks has stopped the pod, or has succeeded: %v", err)
 	}
 
@@ -221,7 +221,7 @@ func (c *city) awaitServing(want ...string) {
 	})
 }
 
-// emptyPod: the token that the release still has lets nobody in again.
+// emptyPod deletes a volume. The token that the release still has must not work again.
 func (c *city) emptyPod() {
 	c.Node.Must("kubectl -n fanout delete pvc/data-sz-0 pod/sz-0")
 	c.Await("the pod asks for a new token", "kubectl -n fanout logs sz-0 | grep 'token create --helm --group hq/shenzhen --site sz-0'")
@@ -232,13 +232,13 @@ func (c *city) emptyPod() {
 	c.awaitSynced(4)
 }
 
-// breakUpdate: the first pod of this update can't reach its group, and Kubernetes must leave the others alone.
+// breakUpdate starts an update whose first pod can't rejoin its group. Kubernetes must leave the others alone.
 func (c *city) breakUpdate() {
 	const uids = "kubectl -n fanout get pod sz-0 sz-1 -o 'jsonpath={.items[*].metadata.uid}'"
 	before := c.Node.Must(uids)
 	c.Node.Must("helm upgrade sz deploy/helm/fanout -n fanout --reuse-values --set config.raft.listen=127.0.0.1:7401")
 	c.awaitServing("sz-0", "sz-1")
-	if _, err := c.try(c.Node, "kubectl -n fanout rollout status --timeout 50s statefulset/sz"); err == nil {
+	if _, err := c.Node.Shell(nil, "kubectl -n fanout rollout status --timeout 50s statefulset/sz"); err == nil {
 		c.t.Fatal("the update has ended")
 	}
 	if c.Node.Must(uids) != before {
@@ -253,7 +253,7 @@ func (c *city) breakUpdate() {
 	c.awaitSynced(4)
 }
 
-// loseMajority: only one pod comes back after a power cut.
+// loseMajority lets only one pod come back, as after a power cut.
 func (c *city) loseMajority() {
 	c.Node.Must("kubectl -n fanout scale --replicas 0 statefulset/sz")
 	c.Await("the pods are gone", "kubectl -n fanout wait --for=delete pod -l app.kubernetes.io/name=fanout")

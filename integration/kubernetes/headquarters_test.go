@@ -27,25 +27,25 @@ func TestHeadquarters(t *testing.T) {
 	awaitWaiting := func() { c.Await("the pod waits", "kubectl -n fanout logs hq-0 | grep 'fanoutctl init'") }
 
 	t.Log("create the fabric")
-	c.run(c.Node, `fanoutctl trust init --dir ~/trust
+	c.Node.Must(`fanoutctl trust init --dir ~/trust
 		kubectl create namespace fanout
 		kubectl -n fanout create secret generic hq-trust --from-file ~/trust/root.pub --from-file ~/trust/signing.key
-		`+install)
+		` + install)
 	awaitWaiting()
 	var created struct{ Password string }
 	c.must(json.Unmarshal([]byte(c.Node.Must(inPod+"init --user alice -o json")), &created))
 	c.awaitPods("hq")
-	if _, err := c.try(c.Node, inPod+"init"); err == nil {
+	if _, err := c.Node.Shell(nil, inPod+"init"); err == nil {
 		t.Error("init works twice")
 	}
 
 	t.Log("let a person and a province join")
 	address := c.Node.Must("kubectl -n fanout get pod hq-0 -o 'jsonpath={.status.podIP}'")
 	c.AddName("hq-0.hq-members.fanout.svc", address) // as external.domain would
-	c.run(c.Node, c.Node.Must(inPod+"token create --user alice"))
-	c.run(c.Node, "fanoutctl get access -o yaml | grep alice")
-	line := c.run(c.Node, "fanoutctl token create --helm --group hq/gd --site gd-0 --registry-host gd.example.com --image kube.test/fanout:1")
-	c.run(c.Node, strings.TrimSpace(line)+" --set expose.type=HostPort,expose.port=443")
+	c.Node.Must(c.Node.Must(inPod + "token create --user alice"))
+	c.Node.Must("fanoutctl get access -o yaml | grep alice")
+	line := c.Node.Must("fanoutctl token create --helm --group hq/gd --site gd-0 --registry-host gd.example.com --image kube.test/fanout:1")
+	c.Node.Must(strings.TrimSpace(line) + " --set expose.type=HostPort,expose.port=443")
 	c.awaitPods("gd")
 
 	const caFile = "$(find ~/.config/fanout -name ca.crt)"
@@ -65,7 +65,7 @@ func TestHeadquarters(t *testing.T) {
 	}
 
 	t.Log("add a member")
-	c.run(c.Node, c.run(c.Node, "fanoutctl token create --helm --group hq --site hq-1"))
+	c.Node.Must(c.Node.Must("fanoutctl token create --helm --group hq --site hq-1"))
 	c.awaitPods("hq")
 	c.Await("all sites are synced", inPod+"tree | grep '3 sites: 3 synced'")
 	c.Await("both pods issue certificates", inPod+"doctor | grep 'issues certificates, and so does hq-1'")

@@ -45,9 +45,9 @@ type registryReadiness struct {
 	stamp   string // of this version and configuration
 	started time.Time
 
-	worked   bool                   // the file had this stamp at the start
-	caughtUp atomic.Bool            // since the start
-	ahead    atomic.Pointer[string] // a member that was ahead at the last comparison; nil: there was no answer
+	caughtUpBefore bool                   // the file had this stamp at the start
+	caughtUp       atomic.Bool            // since the start
+	ahead          atomic.Pointer[string] // a member that was ahead at the last comparison; nil: there was no answer
 }
 
 func newRegistryReadiness(cfg *config.Config, version string) *registryReadiness {
@@ -59,7 +59,7 @@ func newRegistryReadiness(cfg *config.Config, version string) *registryReadiness
 		started: time.Now(),
 	}
 	stored, _ := os.ReadFile(r.file)
-	r.worked = string(stored) == r.stamp
+	r.caughtUpBefore = string(stored) == r.stamp
 	return r
 }
 
@@ -70,8 +70,8 @@ func (r *registryReadiness) check() error {
 		return nil
 	case ahead != nil:
 		return fmt.Errorf("the registry has not caught up with that of %s yet", *ahead)
-	case !r.worked:
-		return errors.New("the agent has not yet worked in its group with this version and configuration")
+	case !r.caughtUpBefore:
+		return errors.New("the registry has not yet caught up with its group with this version and configuration")
 	case time.Since(r.started) < rejoinTime:
 		return errors.New("the agent has just started, and has not rejoined its group yet")
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
-// ownKeys are the keys that the site's own file adds to the configuration of the chart. Its other keys are ignored, since
-// they would outlive the values from which they once followed.
+// ownKeys are the keys that the site's own file adds to the configuration of the chart. Its other keys are ignored, so
+// that a change of the chart's values takes effect.
 var ownKeys = []string{
 	"tls.cert", "tls.key", "tls.ca", "tls.trustDomain", "tls.renew",
 	"trust.root", "trust.records", "trust.key",
@@ -32,7 +32,7 @@ func (p *Pod) Load() (*config.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	own, err := readKeys(p.String())
+	own, err := readKeys(p.ConfigFile())
 	if err != nil {
 		return nil, err
 	}

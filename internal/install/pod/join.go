@@ -12,14 +12,13 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
-	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
 const (
-	// spentFile in Dir has the ID of the token with which the site has joined, or which was refused afterwards.
-	spentFile = "spent-token"
+	// usedTokenFile in Dir has the ID of the token with which the site has joined, or which was refused afterwards.
+	usedTokenFile = "used-token"
 	// lookEvery is the time between two looks at the volume and at the chart's files.
 	lookEvery = 2 * time.Second
 	// attemptTime bounds one attempt to join. The next one uses the values that the chart has by then.
@@ -46,9 +45,9 @@ func (j *Joiner) Run(ctx context.Context) error {
 		return ctx.Err()
 	}
 	var (
-		tried   *Release
-		retryAt time.Time
-		said    string
+		tried      *Release
+		retryAt    time.Time
+		lastLogged string
 	)
 	for !j.isSite() {
 		if !reflect.DeepEqual(release, tried) || time.Now().After(retryAt) {
@@ -60,9 +59,9 @@ func (j *Joiner) Run(ctx context.Context) error {
 			if !errors.Is(err, join.ErrNoAnswer) {
 				retryAt = retryAt.Add(refusedPause)
 			}
-			if err.Error() != said && ctx.Err() == nil {
-				said = err.Error()
-				j.Logger.Warn("this pod is not a site yet, and waits", "reason", said, "to_do", j.advice(release, err))
+			if err.Error() != lastLogged && ctx.Err() == nil {
+				lastLogged = err.Error()
+				j.Logger.Warn("this pod is not a site yet, and waits", "reason", lastLogged, "to_do", j.advice(release, err))
 			}
 		}
 		if err := wait.For(ctx, lookEvery); err != nil {
@@ -77,7 +76,7 @@ func (j *Joiner) Run(ctx context.Context) error {
 
 // isSite reports whether the volume has the site's files. If that can't be seen, Load reports why.
 func (j *Joiner) isSite() bool {
-	_, err := os.Stat(j.String())
+	_, err := os.Stat(j.ConfigFile())
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
@@ -101,15 +100,15 @@ func (j *Joiner) join(ctx context.Context, r *Release) error {
 		return err
 	}
 	j.Logger.Info("this pod has joined", "site", j.Name, "group", r.Group)
-	j.spend(r)
+	j.markTokenUsed(r)
 	return nil
 }
 
 // joinAgain gives a site a new certificate if the release has a new token for it. That is how a site returns after a
 // revocation, or gets other hosts. It makes only one attempt, since the site's registry must serve in any case.
 func (j *Joiner) joinAgain(ctx context.Context, r *Release) {
-	spent, _ := os.ReadFile(filepath.Join(j.Dir, spentFile))
-	if r.Tokens[j.Name] == "" || string(spent) == j.tokenID(r) {
+	used, _ := os.ReadFile(filepath.Join(j.Dir, usedTokenFile))
+	if r.Tokens[j.Name] == "" || string(used) == j.tokenID(r) {
 		return
 	}
 	err := j.join(ctx, r)
@@ -118,13 +117,13 @@ func (j *Joiner) joinAgain(ctx context.Context, r *Release) {
 	}
 	j.Logger.Warn("the pod's new token was not used, so the site keeps its certificate", "reason", err)
 	if !errors.Is(err, join.ErrNoAnswer) {
-		j.spend(r)
+		j.markTokenUsed(r)
 	}
 }
 
-// spend notes that the pod's token is of no more use. If the note is lost, the next start asks headquarters once more.
-func (j *Joiner) spend(r *Release) {
-	if err := atomicfile.Replace(filepath.Join(j.Dir, spentFile), []byte(j.tokenID(r)), 0o600); err != nil {
+// markTokenUsed notes that the pod's token is of no more use. If the note is lost, the next start asks headquarters once more.
+func (j *Joiner) markTokenUsed(r *Release) {
+	if err := atomicfile.Replace(filepath.Join(j.Dir, usedTokenFile), []byte(j.tokenID(r)), 0o600); err != nil {
 		j.Logger.Warn("the use of the token was not noted", "error", err)
 	}
 }
@@ -136,13 +135,10 @@ func (j *Joiner) advice(r *Release, err error) string {
 	switch {
 	case errors.Is(err, join.ErrNoAnswer):
 		return "check that the pod reaches the addresses in the value join.addresses; it tries again by itself"
-	case r.Founds():
+	case r.MayCreateFabric():
 		return fmt.Sprintf("for a new fabric, run 'kubectl exec %s -- fanoutctl init'; for one that has lost its "+
 			"headquarters, restore the backup as docs/backup.md says", j.Name)
 	}
 	return fmt.Sprintf("at headquarters, run 'fanoutctl token create --helm --group %s --site %s', and then here the "+
 		"line that it prints", r.Group, j.Name)
 }
-
-// Founds reports whether the release is a headquarters that no pod has joined, so that init may create a fabric in it.
-func (r *Release) Founds() bool { return grouppath.Parent(r.Group) == "" && len(r.Addresses) == 0 }

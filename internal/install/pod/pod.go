@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/service"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
@@ -58,6 +59,11 @@ type Release struct {
 	Tokens      map[string]string `yaml:"tokens"`
 }
 
+// MayCreateFabric reports whether the release is a headquarters that no pod has joined, so that init may run in it.
+func (r *Release) MayCreateFabric() bool {
+	return grouppath.Parent(r.Group) == "" && len(r.Addresses) == 0
+}
+
 // Release reads what the chart says now.
 func (p *Pod) Release() (*Release, error) {
 	file := filepath.Join(p.ChartDir, releaseFile)
@@ -75,5 +81,8 @@ func (p *Pod) Release() (*Release, error) {
 // Host returns the name at which the other pods reach this one.
 func (p *Pod) Host(r *Release) string { return p.Name + "." + r.Domain }
 
-// String returns the path of the site's own configuration file.
-func (p *Pod) String() string { return filepath.Join(p.Dir, join.ConfigFile) }
+// ConfigFile returns the path of the site's own configuration file.
+func (p *Pod) ConfigFile() string { return filepath.Join(p.Dir, join.ConfigFile) }
+
+// String returns ConfigFile, for the agent's messages about its configuration.
+func (p *Pod) String() string { return p.ConfigFile() }

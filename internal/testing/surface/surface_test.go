@@ -46,6 +46,7 @@ var documents = map[string]any{
 	"diff":                              view.Diff{},
 	"doctor":                            view.Doctor{},
 	"node check":                        view.Node{},
+	"init in a pod":                     view.FirstPod{},
 	"epoch accept":                      view.AcceptedEpoch{},
 	"events":                            view.Event{},
 	"freeze, thaw":                      view.Freeze{},

@@ -53,7 +53,12 @@ values has none of them.
 {{- merge $expose (dict "names" $names "ips" $ips) | toYaml -}}
 {{- end -}}
 
-{{/* It is not empty if the nodes may get fanout's own image from the only pod, which can't serve while it restarts. */}}
+{{/* "true" at headquarters, and otherwise empty. */}}
+{{- define "fanout.isHeadquarters" -}}
+{{- if not (contains "/" .Values.group) -}}true{{- end -}}
+{{- end -}}
+
+{{/* "true" if the nodes may get fanout's own image from the only pod, which can't serve while it restarts. */}}
 {{- define "fanout.servesOwnImage" -}}
 {{- if and (eq .Values.registry.type "embedded") (eq (int .Values.replicas) 1) -}}true{{- end -}}
 {{- end -}}
@@ -70,7 +75,7 @@ values has none of them.
   {{- $_ := set $members (printf "%s-%d" $name .) (printf "%s-%d.%s:7401" $name . $domain) -}}
 {{- end -}}
 {{- $fabric := dict "listen" "0.0.0.0:7400" "advertise" (include "fanout.advertise" (dict "root" . "pod" $pod)) -}}
-{{- if contains "/" .Values.group -}}
+{{- if not (include "fanout.isHeadquarters" .) -}}
   {{- if .Values.parents -}}
     {{- $_ := set $fabric "parents" .Values.parents -}}
   {{- else if not $join.enabled -}}
@@ -89,7 +94,7 @@ values has none of them.
   {{- if .Values.registry.secret -}}
     {{- $_ := set $registry "username" "${REGISTRY_USERNAME}" -}}
     {{- $_ := set $registry "passwordFile" "/etc/fanout/registry/password" -}}
-    {{- if and (eq .Values.registry.type "harbor") (not (contains "/" .Values.group)) -}}
+    {{- if and (eq .Values.registry.type "harbor") (include "fanout.isHeadquarters" .) -}}
       {{- $_ := set $webhook "secretFile" "/etc/fanout/registry/webhook" -}}
       {{- $_ := set $webhook "url" (include "fanout.webhook" .) -}}
     {{- end -}}
@@ -108,7 +113,7 @@ values has none of them.
   {{- $_ := set $config "holds" (dict "staged" "private") -}}
   {{- $_ := set $config.http "hosts" (list (printf "%s.%s" $pod $domain) (printf "%s.%s.svc" $name .Release.Namespace) "localhost") -}}
   {{- $_ := set $config.http "hostsOnlyForPage" true -}}
-  {{- if not (contains "/" .Values.group) -}}{{- $_ := set $config "rollouts" (dict "checks" list) -}}{{- end -}}
+  {{- if include "fanout.isHeadquarters" . -}}{{- $_ := set $config "rollouts" (dict "checks" list) -}}{{- end -}}
 {{- else -}}
   {{- $_ := set $config "tls" (dict
     "cert" (printf "/etc/fanout/tls/%s/tls.crt" $pod)

@@ -2,7 +2,7 @@
 {{- $join := include "fanout.join" . | fromYaml -}}
 {{- $expose := include "fanout.expose" . | fromYaml -}}
 {{- $embedded := eq .Values.registry.type "embedded" -}}
-{{- $headquarters := not (contains "/" .Values.group) -}}
+{{- $headquarters := include "fanout.isHeadquarters" . -}}
 {{- $several := gt (int .Values.replicas) 1 -}}
 
 {{- $spool := dig "limits" "spool" "20GiB" .Values.config | toJson | trimAll "\"" -}}

@@ -63,9 +63,8 @@ var pack = sync.OnceValues(func() (_ string, err error) {
 // cluster is a Kubernetes cluster whose hosts have fanout's programs.
 type cluster struct {
 	*kube.Cluster
-	t        *testing.T
-	programs string
-	image    v1.Image // of fanout
+	t     *testing.T
+	image v1.Image // of fanout
 }
 
 func startCluster(t *testing.T) *cluster {
@@ -75,8 +74,11 @@ func startCluster(t *testing.T) *cluster {
 	c := &cluster{Cluster: kube.Start(t), t: t}
 	dir, err := pack()
 	c.must(err)
-	c.programs = filepath.Join(c.Headquarters.Dir, "bin")
-	c.must(os.CopyFS(c.programs, os.DirFS(filepath.Join(dir, "linux-"+runtime.GOARCH))))
+	programs, err := filepath.Abs(filepath.Join(dir, "linux-"+runtime.GOARCH))
+	c.must(err)
+	for _, h := range []*kube.Host{c.Node, c.Headquarters} {
+		h.Must("mkdir -p /run/bin; ln -s '" + programs + "'/* /run/bin")
+	}
 	c.image = firstImage(t, filepath.Join(dir, "image"))
 	return c
 }
@@ -106,26 +108,11 @@ func (c *cluster) must(err error) {
 	}
 }
 
-// try runs a script that may use fanout's programs.
-func (c *cluster) try(h *kube.Host, script string) (string, error) {
-	return h.Shell(nil, "PATH="+c.programs+":$PATH\n"+script)
-}
-
-// run is like try, and ends the test if the script fails.
-func (c *cluster) run(h *kube.Host, script string) string {
-	c.t.Helper()
-	out, err := c.try(h, script)
-	if err != nil {
-		c.t.Fatalf("%v\n%s", err, out)
-	}
-	return out
-}
-
 // await repeats a script until it succeeds.
 func (c *cluster) await(h *kube.Host, what, script string) (out string) {
 	c.t.Helper()
 	kube.Eventually(c.t, what, func() (err error) {
-		if out, err = c.try(h, script); err != nil {
+		if out, err = h.Shell(nil, script); err != nil {
 			return fmt.Errorf("%w\n%s", err, out)
 		}
 		return nil
@@ -164,7 +151,7 @@ type registry struct {
 
 func (c *cluster) registry(from *kube.Host, host, caFile string) *registry {
 	r := &registry{c: c, from: from, host: host, roots: x509.NewCertPool(), login: authn.Anonymous}
-	r.roots.AppendCertsFromPEM([]byte(c.run(from, "cat "+caFile)))
+	r.roots.AppendCertsFromPEM([]byte(from.Must("cat " + caFile)))
 	return r
 }
 
