@@ -32,6 +32,7 @@ func RemovedProtections(before, after Settings, groups []*catalogv1.Group) []str
 	l.ofPlans(before, after)
 	l.ofBudgets(before.Budgets, after.Budgets)
 	l.ofGroups()
+	l.ofPulls(before.Groups, after.Groups)
 	for i, text := range l.texts {
 		if paths := l.groupsOf[text]; len(paths) > 0 {
 			l.texts[i] = phrase.List(paths, maxNamed) + ": " + text
@@ -134,6 +135,15 @@ func (l *losses) ofGroups() {
 		}
 		l.ofDrift(g, "changed", was.GetDriftChanged(), is.GetDriftChanged())
 		l.ofDrift(g, "deleted", was.GetDriftDeleted(), is.GetDriftDeleted())
+	}
+}
+
+func (l *losses) ofPulls(before, after []*catalogv1.GroupConfig) {
+	was, is := &catalogv1.GroupConfigs{Configs: before}, &catalogv1.GroupConfigs{Configs: after}
+	for _, g := range l.groups {
+		if !groupconfig.MayOpenPrivate(was, g.path) && groupconfig.MayOpenPrivate(is, g.path) {
+			l.addFor(g, "private projects that everybody can pull there are no longer reported")
+		}
 	}
 }
 

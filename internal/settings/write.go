@@ -33,11 +33,16 @@ func (s Settings) Documents() (docs []Document) {
 		docs = append(docs, Document{KindPlan, p.Name, string(p.Text)})
 	}
 	for _, g := range s.Groups {
+		var pull map[string]string
+		if rule := g.GetPull().GetPrivate(); rule != "" {
+			pull = map[string]string{"private": rule}
+		}
 		docs = append(docs, documentOf(KindGroup, g.GetName(), struct {
 			Groups           []string `yaml:"groups,flow"`
 			DisplayName      string   `yaml:"displayName,omitempty"`
 			groupconfig.Spec `yaml:",inline"`
-		}{g.GetGroups(), g.GetDisplayName(), groupconfig.SpecOf(g.GetValues())}))
+			Pull             map[string]string `yaml:"pull,flow,omitempty"`
+		}{g.GetGroups(), g.GetDisplayName(), groupconfig.SpecOf(g.GetValues()), pull}))
 	}
 	if a := s.Access; len(a.GetBindings())+len(a.GetGrants()) > 0 {
 		docs = append(docs, documentOf(KindAccess, "access", accessSpec(a)))

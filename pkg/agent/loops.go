@@ -36,7 +36,7 @@ func (a *Agent) loops() []loop {
 	}
 	if a.Registry != nil {
 		loops = append(loops, a.monitor.Run, a.sweeper.Run, a.sweeper.WatchRecent, a.history.KeepMarker, a.webhooks.Run,
-			a.auditor.ScrubForever, a.health.WatchAccount)
+			a.auditor.ScrubForever, a.health.WatchAccount, a.health.WatchProjects)
 	}
 	if r := a.embedded.readiness; r != nil && !r.alone {
 		loops = append(loops, a.awaitCatchUp)

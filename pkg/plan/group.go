@@ -35,7 +35,7 @@ func ParseGroup(name string, data []byte) (*catalogv1.GroupConfig, error) {
 }
 
 func readGroup(c *catalogv1.GroupConfig, spec value) {
-	o, ok := spec.object("groups", "displayName", "labels", "subscribe", "drift")
+	o, ok := spec.object("groups", "displayName", "labels", "subscribe", "drift", "pull")
 	if !ok {
 		return
 	}
@@ -46,6 +46,12 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 			v.fail("is for a single group; write one path in groups, and a document for each name")
 		case utf8.RuneCountInString(c.DisplayName) > maxDisplayName || strings.ContainsFunc(c.DisplayName, unicode.IsControl):
 			v.fail("is not a short name; write one line of at most %d characters", maxDisplayName)
+		}
+	}
+	if v, found := o.get("pull"); found {
+		pull, _ := v.object("private")
+		if v, found := pull.get("private"); found {
+			c.Pull = &catalogv1.PullRules{Private: v.oneOf("report", "open")}
 		}
 	}
 	values := &catalogv1.GroupValues{}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -104,7 +105,32 @@ func ProblemsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deleti
 		l.add(Problem{Cause: "access-open", Severity: SeverityDecision, Since: t.AccessOpenSince,
 			Summary: "no roles apply, so everybody may do everything", Command: "fanoutctl access apply -f FILE"})
 	}
+	l.addOpenProjects(t)
 	return l.all
+}
+
+// maxNamedProjects bounds the projects in a summary. The groups of a Tree have all of them.
+const maxNamedProjects = 10
+
+// addOpenProjects adds one problem for all private projects that are open somewhere. It is only advice, since a tree that
+// follows the manual has it, and an upgrade must not change the exit code of status.
+func (l *problemList) addOpenProjects(t Tree) {
+	var projects, groups []string
+	for _, g := range t.Groups {
+		if len(g.OpenProjects) > 0 {
+			projects, groups = append(projects, g.OpenProjects...), append(groups, g.Group)
+		}
+	}
+	if len(groups) == 0 {
+		return
+	}
+	slices.Sort(projects)
+	named := phrase.List(slices.Compact(projects), maxNamedProjects)
+	p := Problem{Cause: "private-open", Severity: SeverityAdvice, Affected: groups, Args: map[string]string{"projects": named},
+		Summary: "some sites serve private projects without a login: " + named}
+	p.setFix(sentence.New("fix-private-open", "make them private in the Harbor of those sites, or require a login at their "+
+		"embedded registries; if this is meant, set pull: {private: open} in a Group document"))
+	l.add(p)
 }
 
 // Problems is ProblemsOf for the sites and groups alone.

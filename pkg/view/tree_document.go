@@ -52,6 +52,8 @@ type Group struct {
 	Answers bool `json:"answers"`
 	// DisplayName is how people call the group, if headquarters has given it a name.
 	DisplayName string `json:"displayName,omitempty"`
+	// OpenProjects are private at headquarters, but a site of the group serves them without a login.
+	OpenProjects []string `json:"openProjects,omitempty"`
 	// Sentences are the texts above, for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
@@ -169,6 +171,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 			Worst: g.GetWorst(), WorstAt: g.GetWorstAt(), BytesLeft: g.GetBytesLeft(),
 			EtaSeconds: finite(g.GetEtaSeconds()), DetachedSince: moment(g.GetDetachedSince()),
 			Answers: g.GetAnswers(), DisplayName: g.GetDisplayName(), Sentences: groupSentences(g),
+			OpenProjects: g.GetOpenProjects(),
 		}
 		if doc.Labels == nil {
 			doc.Labels = map[string]string{}

@@ -21,6 +21,7 @@ const zh = {
   "http-certificate-expires": "网页证书的有效期至 {end}",
   "no-parent": "未连接到上级分组",
   "not-heard-of": "尚未收到上报；如果刚选出新的主节点，请稍候",
+  "private-open": "部分站点无需登录即可拉取私有项目：{projects}",
   "registry-certificate-expires": "镜像仓库证书的有效期至 {end}",
   "registry-disk-low": "镜像仓库的磁盘仅剩 {free}",
   "registry-open": "任何人都可以向镜像仓库推送",

@@ -303,23 +303,7 @@ func checkUpdate(u *treev1.HealthUpdate) error {
 		}
 	}
 	for _, h := range u.GetSites() {
-		if len(h.GetRegistryNames()) > maxNames || slices.ContainsFunc(h.GetRegistryNames(),
-			func(r *treev1.RegistryName) bool { return !message.ValidText(r.GetMatch(), r.GetAs()) }) {
-			h.RegistryNames = nil // only displayed, like the platforms
-		}
-		if len(h.GetExpiries()) > maxNames || slices.ContainsFunc(h.GetExpiries(),
-			func(e *treev1.Expiry) bool { return !message.ValidText(e.GetKind()) }) {
-			h.Expiries = nil
-		}
-		if keys := h.GetAuthorities(); len(keys.GetIssuers()) > maxNames || len(keys.GetTrusted()) > maxNames {
-			h.Authorities = nil
-		}
-		if len(h.GetPlatforms()) > maxNames || !message.ValidText(h.GetPlatforms()...) {
-			h.Platforms = nil
-		}
-		if len(h.GetSharesRegistryWith()) > maxNames || !message.ValidText(h.GetSharesRegistryWith()...) {
-			h.SharesRegistryWith = nil
-		}
+		dropInvalidLists(h)
 		if h == nil || h.GetSite() == "" || !message.ValidText(h.GetSite(), h.GetGroup(), h.GetState(),
 			h.GetRegistryType(), h.GetFabricAddress(), h.GetVersion(), h.GetIncarnation(), h.GetRegistry()) {
 			return message.Errorf("health of site %.80q", h.GetSite())
@@ -413,5 +397,30 @@ func shortenFaults(h *treev1.SiteHealth) {
 	h.Faults = slices.Clone(h.Faults[:min(len(h.Faults), maxFaults)])
 	for i, text := range h.Faults {
 		h.Faults[i] = message.Shorten(strings.ToValidUTF8(text, "?"))
+	}
+}
+
+// dropInvalidLists removes the lists of a report that are too long or have invalid texts. Only people read what follows
+// from them, so the rest of the report still counts.
+func dropInvalidLists(h *treev1.SiteHealth) {
+	if len(h.GetRegistryNames()) > maxNames || slices.ContainsFunc(h.GetRegistryNames(),
+		func(r *treev1.RegistryName) bool { return !message.ValidText(r.GetMatch(), r.GetAs()) }) {
+		h.RegistryNames = nil
+	}
+	if len(h.GetExpiries()) > maxNames || slices.ContainsFunc(h.GetExpiries(),
+		func(e *treev1.Expiry) bool { return !message.ValidText(e.GetKind()) }) {
+		h.Expiries = nil
+	}
+	if keys := h.GetAuthorities(); len(keys.GetIssuers()) > maxNames || len(keys.GetTrusted()) > maxNames {
+		h.Authorities = nil
+	}
+	if p := h.GetProjects(); !message.ValidText(p.GetPublic()...) || !message.ValidText(p.GetPrivate()...) {
+		h.Projects = nil
+	}
+	if len(h.GetPlatforms()) > maxNames || !message.ValidText(h.GetPlatforms()...) {
+		h.Platforms = nil
+	}
+	if len(h.GetSharesRegistryWith()) > maxNames || !message.ValidText(h.GetSharesRegistryWith()...) {
+		h.SharesRegistryWith = nil
 	}
 }

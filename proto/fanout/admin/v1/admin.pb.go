@@ -1259,7 +1259,10 @@ type TreeGroup struct {
 	// member.
 	Answers bool `protobuf:"varint,25,opt,name=answers,proto3" json:"answers,omitempty"`
 	// display_name is how people call the group. Empty: headquarters has given it none.
-	DisplayName   string `protobuf:"bytes,30,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
+	DisplayName string `protobuf:"bytes,30,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
+	// open_projects are private at headquarters, but a site of this group serves them without a login, and the settings
+	// don't say that this is meant. Only the leader of headquarters knows them.
+	OpenProjects  []string `protobuf:"bytes,170,rep,name=open_projects,json=openProjects,proto3" json:"open_projects,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1446,6 +1449,13 @@ func (x *TreeGroup) GetDisplayName() string {
 		return x.DisplayName
 	}
 	return ""
+}
+
+func (x *TreeGroup) GetOpenProjects() []string {
+	if x != nil {
+		return x.OpenProjects
+	}
+	return nil
 }
 
 // TreeMember is the status of one site.
@@ -13570,7 +13580,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vunpublished\x18\x14 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\vunpublished\x12+\n" +
 	"\x11unpublished_total\x18\x15 \x01(\x04R\x10unpublishedTotal\x126\n" +
 	"\x06unread\x18\x16 \x03(\v2\x1e.fanout.tree.v1.UnreadRegistryR\x06unread\x12F\n" +
-	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\xa1\x06\n" +
+	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\xc7\x06\n" +
 	"\tTreeGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -13597,7 +13607,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"etaSeconds\x12A\n" +
 	"\x0edetached_since\x18\x18 \x01(\v2\x1a.google.protobuf.TimestampR\rdetachedSince\x12\x18\n" +
 	"\aanswers\x18\x19 \x01(\bR\aanswers\x12!\n" +
-	"\fdisplay_name\x18\x1e \x01(\tR\vdisplayName\x1a9\n" +
+	"\fdisplay_name\x18\x1e \x01(\tR\vdisplayName\x12$\n" +
+	"\ropen_projects\x18\xaa\x01 \x03(\tR\fopenProjects\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9e\f\n" +

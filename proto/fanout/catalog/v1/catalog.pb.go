@@ -142,7 +142,7 @@ func (x Cover_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Cover_Kind.Descriptor instead.
 func (Cover_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68, 0}
 }
 
 // Kind says what happened.
@@ -267,7 +267,7 @@ func (x RolloutStep_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RolloutStep_Kind.Descriptor instead.
 func (RolloutStep_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78, 0}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79, 0}
 }
 
 // Descriptor identifies content, as defined in the OCI image specification, "OCI Content Descriptors".
@@ -1595,7 +1595,10 @@ type GroupConfig struct {
 	// values are what it sets.
 	Values *GroupValues `protobuf:"bytes,3,opt,name=values,proto3" json:"values,omitempty"`
 	// display_name is how people call the group. It needs a single path in groups.
-	DisplayName   string `protobuf:"bytes,4,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
+	DisplayName string `protobuf:"bytes,4,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
+	// pull says who may pull at the groups. No configuration can override it. The state machine doesn't use it, and an
+	// older agent passes it on.
+	Pull          *PullRules `protobuf:"bytes,5,opt,name=pull,proto3" json:"pull,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1658,6 +1661,60 @@ func (x *GroupConfig) GetDisplayName() string {
 	return ""
 }
 
+func (x *GroupConfig) GetPull() *PullRules {
+	if x != nil {
+		return x.Pull
+	}
+	return nil
+}
+
+// PullRules say who may pull from the registries of a group.
+type PullRules struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// private is what applies to projects that are private at headquarters, if a site serves them without a login:
+	// "report" lists that as a problem, and "open" means that it is meant. Empty: a later document decides, or "report".
+	Private       string `protobuf:"bytes,1,opt,name=private,proto3" json:"private,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PullRules) Reset() {
+	*x = PullRules{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PullRules) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PullRules) ProtoMessage() {}
+
+func (x *PullRules) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PullRules.ProtoReflect.Descriptor instead.
+func (*PullRules) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *PullRules) GetPrivate() string {
+	if x != nil {
+		return x.Private
+	}
+	return ""
+}
+
 // GroupValues are those keys of a group's settings that a document or a configuration file sets. Others are absent.
 type GroupValues struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1681,7 +1738,7 @@ type GroupValues struct {
 
 func (x *GroupValues) Reset() {
 	*x = GroupValues{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1693,7 +1750,7 @@ func (x *GroupValues) String() string {
 func (*GroupValues) ProtoMessage() {}
 
 func (x *GroupValues) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[17]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1706,7 +1763,7 @@ func (x *GroupValues) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupValues.ProtoReflect.Descriptor instead.
 func (*GroupValues) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{17}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GroupValues) GetLabels() map[string]string {
@@ -1769,7 +1826,7 @@ type Patterns struct {
 
 func (x *Patterns) Reset() {
 	*x = Patterns{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1781,7 +1838,7 @@ func (x *Patterns) String() string {
 func (*Patterns) ProtoMessage() {}
 
 func (x *Patterns) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[18]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1794,7 +1851,7 @@ func (x *Patterns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Patterns.ProtoReflect.Descriptor instead.
 func (*Patterns) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{18}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Patterns) GetPatterns() []string {
@@ -1815,7 +1872,7 @@ type SetGroupConfigs struct {
 
 func (x *SetGroupConfigs) Reset() {
 	*x = SetGroupConfigs{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +1884,7 @@ func (x *SetGroupConfigs) String() string {
 func (*SetGroupConfigs) ProtoMessage() {}
 
 func (x *SetGroupConfigs) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[19]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +1897,7 @@ func (x *SetGroupConfigs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigs.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigs) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{19}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetGroupConfigs) GetConfigs() []byte {
@@ -1874,7 +1931,7 @@ type PublishSettings struct {
 
 func (x *PublishSettings) Reset() {
 	*x = PublishSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1886,7 +1943,7 @@ func (x *PublishSettings) String() string {
 func (*PublishSettings) ProtoMessage() {}
 
 func (x *PublishSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[20]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1899,7 +1956,7 @@ func (x *PublishSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishSettings.ProtoReflect.Descriptor instead.
 func (*PublishSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{20}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PublishSettings) GetRepositories() []string {
@@ -1964,7 +2021,7 @@ type DriftSettings struct {
 
 func (x *DriftSettings) Reset() {
 	*x = DriftSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1976,7 +2033,7 @@ func (x *DriftSettings) String() string {
 func (*DriftSettings) ProtoMessage() {}
 
 func (x *DriftSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[21]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1989,7 +2046,7 @@ func (x *DriftSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriftSettings.ProtoReflect.Descriptor instead.
 func (*DriftSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{21}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DriftSettings) GetChanged() string {
@@ -2031,7 +2088,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2043,7 +2100,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[22]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2056,7 +2113,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{22}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Group) GetPath() string {
@@ -2123,7 +2180,7 @@ type GroupSite struct {
 
 func (x *GroupSite) Reset() {
 	*x = GroupSite{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2135,7 +2192,7 @@ func (x *GroupSite) String() string {
 func (*GroupSite) ProtoMessage() {}
 
 func (x *GroupSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[23]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2148,7 +2205,7 @@ func (x *GroupSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSite.ProtoReflect.Descriptor instead.
 func (*GroupSite) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{23}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GroupSite) GetSite() string {
@@ -2199,7 +2256,7 @@ type Command struct {
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2211,7 +2268,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[24]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2224,7 +2281,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{24}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Command) GetTime() *timestamppb.Timestamp {
@@ -2324,7 +2381,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2336,7 +2393,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[25]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2349,7 +2406,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{25}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Change) GetKind() isChange_Kind {
@@ -3038,7 +3095,7 @@ type ApplySettings struct {
 
 func (x *ApplySettings) Reset() {
 	*x = ApplySettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +3107,7 @@ func (x *ApplySettings) String() string {
 func (*ApplySettings) ProtoMessage() {}
 
 func (x *ApplySettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[26]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3120,7 @@ func (x *ApplySettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettings.ProtoReflect.Descriptor instead.
 func (*ApplySettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{26}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ApplySettings) GetChanges() []*Change {
@@ -3106,7 +3163,7 @@ type ReplaceRecords struct {
 
 func (x *ReplaceRecords) Reset() {
 	*x = ReplaceRecords{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3118,7 +3175,7 @@ func (x *ReplaceRecords) String() string {
 func (*ReplaceRecords) ProtoMessage() {}
 
 func (x *ReplaceRecords) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[27]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3131,7 +3188,7 @@ func (x *ReplaceRecords) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceRecords.ProtoReflect.Descriptor instead.
 func (*ReplaceRecords) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{27}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReplaceRecords) GetRecords() []*ReplaceRecord {
@@ -3154,7 +3211,7 @@ type ReplaceRecord struct {
 
 func (x *ReplaceRecord) Reset() {
 	*x = ReplaceRecord{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3223,7 @@ func (x *ReplaceRecord) String() string {
 func (*ReplaceRecord) ProtoMessage() {}
 
 func (x *ReplaceRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[28]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3236,7 @@ func (x *ReplaceRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceRecord.ProtoReflect.Descriptor instead.
 func (*ReplaceRecord) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{28}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ReplaceRecord) GetRecord() *Record {
@@ -3209,7 +3266,7 @@ type SetLevel struct {
 
 func (x *SetLevel) Reset() {
 	*x = SetLevel{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3221,7 +3278,7 @@ func (x *SetLevel) String() string {
 func (*SetLevel) ProtoMessage() {}
 
 func (x *SetLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[29]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3234,7 +3291,7 @@ func (x *SetLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLevel.ProtoReflect.Descriptor instead.
 func (*SetLevel) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{29}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SetLevel) GetLevel() uint32 {
@@ -3255,7 +3312,7 @@ type Found struct {
 
 func (x *Found) Reset() {
 	*x = Found{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3267,7 +3324,7 @@ func (x *Found) String() string {
 func (*Found) ProtoMessage() {}
 
 func (x *Found) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[30]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3280,7 +3337,7 @@ func (x *Found) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Found.ProtoReflect.Descriptor instead.
 func (*Found) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{30}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Found) GetEpoch() string {
@@ -3334,7 +3391,7 @@ type Publish struct {
 
 func (x *Publish) Reset() {
 	*x = Publish{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3346,7 +3403,7 @@ func (x *Publish) String() string {
 func (*Publish) ProtoMessage() {}
 
 func (x *Publish) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[31]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3359,7 +3416,7 @@ func (x *Publish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Publish.ProtoReflect.Descriptor instead.
 func (*Publish) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{31}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Publish) GetRevision() uint64 {
@@ -3482,7 +3539,7 @@ type Pin struct {
 
 func (x *Pin) Reset() {
 	*x = Pin{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3494,7 +3551,7 @@ func (x *Pin) String() string {
 func (*Pin) ProtoMessage() {}
 
 func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[32]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3507,7 +3564,7 @@ func (x *Pin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pin.ProtoReflect.Descriptor instead.
 func (*Pin) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{32}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Pin) GetUntil() *timestamppb.Timestamp {
@@ -3560,7 +3617,7 @@ type Unpublish struct {
 
 func (x *Unpublish) Reset() {
 	*x = Unpublish{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3572,7 +3629,7 @@ func (x *Unpublish) String() string {
 func (*Unpublish) ProtoMessage() {}
 
 func (x *Unpublish) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[33]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3585,7 +3642,7 @@ func (x *Unpublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unpublish.ProtoReflect.Descriptor instead.
 func (*Unpublish) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{33}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Unpublish) GetRevision() uint64 {
@@ -3689,7 +3746,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3701,7 +3758,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[34]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3714,7 +3771,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{34}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Import) GetRecords() []*Record {
@@ -3807,7 +3864,7 @@ type Shed struct {
 
 func (x *Shed) Reset() {
 	*x = Shed{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3819,7 +3876,7 @@ func (x *Shed) String() string {
 func (*Shed) ProtoMessage() {}
 
 func (x *Shed) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[35]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3832,7 +3889,7 @@ func (x *Shed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shed.ProtoReflect.Descriptor instead.
 func (*Shed) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{35}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Shed) GetRevisions() []uint64 {
@@ -3871,7 +3928,7 @@ type ResyncProgress struct {
 
 func (x *ResyncProgress) Reset() {
 	*x = ResyncProgress{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3883,7 +3940,7 @@ func (x *ResyncProgress) String() string {
 func (*ResyncProgress) ProtoMessage() {}
 
 func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[36]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3896,7 +3953,7 @@ func (x *ResyncProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncProgress.ProtoReflect.Descriptor instead.
 func (*ResyncProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{36}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ResyncProgress) GetId() string {
@@ -3954,7 +4011,7 @@ type Served struct {
 
 func (x *Served) Reset() {
 	*x = Served{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3966,7 +4023,7 @@ func (x *Served) String() string {
 func (*Served) ProtoMessage() {}
 
 func (x *Served) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[37]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3979,7 +4036,7 @@ func (x *Served) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Served.ProtoReflect.Descriptor instead.
 func (*Served) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{37}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Served) GetPosition() *Position {
@@ -4007,7 +4064,7 @@ type SetMember struct {
 
 func (x *SetMember) Reset() {
 	*x = SetMember{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4019,7 +4076,7 @@ func (x *SetMember) String() string {
 func (*SetMember) ProtoMessage() {}
 
 func (x *SetMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[38]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4032,7 +4089,7 @@ func (x *SetMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMember.ProtoReflect.Descriptor instead.
 func (*SetMember) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{38}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SetMember) GetMember() *Member {
@@ -4053,7 +4110,7 @@ type RemoveMember struct {
 
 func (x *RemoveMember) Reset() {
 	*x = RemoveMember{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4065,7 +4122,7 @@ func (x *RemoveMember) String() string {
 func (*RemoveMember) ProtoMessage() {}
 
 func (x *RemoveMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[39]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4078,7 +4135,7 @@ func (x *RemoveMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMember.ProtoReflect.Descriptor instead.
 func (*RemoveMember) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{39}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RemoveMember) GetSite() string {
@@ -4099,7 +4156,7 @@ type SetSettings struct {
 
 func (x *SetSettings) Reset() {
 	*x = SetSettings{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4111,7 +4168,7 @@ func (x *SetSettings) String() string {
 func (*SetSettings) ProtoMessage() {}
 
 func (x *SetSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[40]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4124,7 +4181,7 @@ func (x *SetSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettings.ProtoReflect.Descriptor instead.
 func (*SetSettings) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{40}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SetSettings) GetSettings() *GroupSettings {
@@ -4145,7 +4202,7 @@ type SetGroup struct {
 
 func (x *SetGroup) Reset() {
 	*x = SetGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4157,7 +4214,7 @@ func (x *SetGroup) String() string {
 func (*SetGroup) ProtoMessage() {}
 
 func (x *SetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[41]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4170,7 +4227,7 @@ func (x *SetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroup.ProtoReflect.Descriptor instead.
 func (*SetGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{41}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SetGroup) GetGroup() *Group {
@@ -4191,7 +4248,7 @@ type ForgetGroup struct {
 
 func (x *ForgetGroup) Reset() {
 	*x = ForgetGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4203,7 +4260,7 @@ func (x *ForgetGroup) String() string {
 func (*ForgetGroup) ProtoMessage() {}
 
 func (x *ForgetGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[42]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4216,7 +4273,7 @@ func (x *ForgetGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetGroup.ProtoReflect.Descriptor instead.
 func (*ForgetGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{42}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ForgetGroup) GetPath() string {
@@ -4240,7 +4297,7 @@ type Prune struct {
 
 func (x *Prune) Reset() {
 	*x = Prune{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4252,7 +4309,7 @@ func (x *Prune) String() string {
 func (*Prune) ProtoMessage() {}
 
 func (x *Prune) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[43]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4265,7 +4322,7 @@ func (x *Prune) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prune.ProtoReflect.Descriptor instead.
 func (*Prune) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{43}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Prune) GetThrough() uint64 {
@@ -4319,7 +4376,7 @@ type Conflict struct {
 
 func (x *Conflict) Reset() {
 	*x = Conflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4331,7 +4388,7 @@ func (x *Conflict) String() string {
 func (*Conflict) ProtoMessage() {}
 
 func (x *Conflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[44]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4344,7 +4401,7 @@ func (x *Conflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Conflict.ProtoReflect.Descriptor instead.
 func (*Conflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{44}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Conflict) GetRepository() string {
@@ -4452,7 +4509,7 @@ type NoteConflict struct {
 
 func (x *NoteConflict) Reset() {
 	*x = NoteConflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4464,7 +4521,7 @@ func (x *NoteConflict) String() string {
 func (*NoteConflict) ProtoMessage() {}
 
 func (x *NoteConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[45]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4477,7 +4534,7 @@ func (x *NoteConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteConflict.ProtoReflect.Descriptor instead.
 func (*NoteConflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{45}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *NoteConflict) GetConflict() *Conflict {
@@ -4510,7 +4567,7 @@ type SettleConflict struct {
 
 func (x *SettleConflict) Reset() {
 	*x = SettleConflict{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4522,7 +4579,7 @@ func (x *SettleConflict) String() string {
 func (*SettleConflict) ProtoMessage() {}
 
 func (x *SettleConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[46]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4535,7 +4592,7 @@ func (x *SettleConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleConflict.ProtoReflect.Descriptor instead.
 func (*SettleConflict) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{46}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SettleConflict) GetRepository() string {
@@ -4583,7 +4640,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4595,7 +4652,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[47]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4608,7 +4665,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{47}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Deletion) GetRepository() string {
@@ -4679,7 +4736,7 @@ type NoteDeletion struct {
 
 func (x *NoteDeletion) Reset() {
 	*x = NoteDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4691,7 +4748,7 @@ func (x *NoteDeletion) String() string {
 func (*NoteDeletion) ProtoMessage() {}
 
 func (x *NoteDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[48]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4704,7 +4761,7 @@ func (x *NoteDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteDeletion.ProtoReflect.Descriptor instead.
 func (*NoteDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{48}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *NoteDeletion) GetRepository() string {
@@ -4756,7 +4813,7 @@ type Expire struct {
 
 func (x *Expire) Reset() {
 	*x = Expire{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4768,7 +4825,7 @@ func (x *Expire) String() string {
 func (*Expire) ProtoMessage() {}
 
 func (x *Expire) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[49]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4781,7 +4838,7 @@ func (x *Expire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expire.ProtoReflect.Descriptor instead.
 func (*Expire) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{49}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Expire) GetRevisions() []uint64 {
@@ -4816,7 +4873,7 @@ type SettleDeletion struct {
 
 func (x *SettleDeletion) Reset() {
 	*x = SettleDeletion{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4828,7 +4885,7 @@ func (x *SettleDeletion) String() string {
 func (*SettleDeletion) ProtoMessage() {}
 
 func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[50]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4841,7 +4898,7 @@ func (x *SettleDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleDeletion.ProtoReflect.Descriptor instead.
 func (*SettleDeletion) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{50}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SettleDeletion) GetRepository() string {
@@ -4883,7 +4940,7 @@ type AcceptEpoch struct {
 
 func (x *AcceptEpoch) Reset() {
 	*x = AcceptEpoch{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4895,7 +4952,7 @@ func (x *AcceptEpoch) String() string {
 func (*AcceptEpoch) ProtoMessage() {}
 
 func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[51]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4908,7 +4965,7 @@ func (x *AcceptEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptEpoch.ProtoReflect.Descriptor instead.
 func (*AcceptEpoch) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{51}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *AcceptEpoch) GetEpoch() string {
@@ -4958,7 +5015,7 @@ type RestoreCatalog struct {
 
 func (x *RestoreCatalog) Reset() {
 	*x = RestoreCatalog{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4970,7 +5027,7 @@ func (x *RestoreCatalog) String() string {
 func (*RestoreCatalog) ProtoMessage() {}
 
 func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[52]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4983,7 +5040,7 @@ func (x *RestoreCatalog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreCatalog.ProtoReflect.Descriptor instead.
 func (*RestoreCatalog) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{52}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RestoreCatalog) GetId() string {
@@ -5105,7 +5162,7 @@ type SnapshotItem struct {
 
 func (x *SnapshotItem) Reset() {
 	*x = SnapshotItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5117,7 +5174,7 @@ func (x *SnapshotItem) String() string {
 func (*SnapshotItem) ProtoMessage() {}
 
 func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[53]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5130,7 +5187,7 @@ func (x *SnapshotItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotItem.ProtoReflect.Descriptor instead.
 func (*SnapshotItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{53}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SnapshotItem) GetKind() isSnapshotItem_Kind {
@@ -5425,7 +5482,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5437,7 +5494,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[54]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5450,7 +5507,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{54}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SnapshotHeader) GetFormat() uint32 {
@@ -5667,7 +5724,7 @@ type ResyncSeen struct {
 
 func (x *ResyncSeen) Reset() {
 	*x = ResyncSeen{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5679,7 +5736,7 @@ func (x *ResyncSeen) String() string {
 func (*ResyncSeen) ProtoMessage() {}
 
 func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[55]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5692,7 +5749,7 @@ func (x *ResyncSeen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResyncSeen.ProtoReflect.Descriptor instead.
 func (*ResyncSeen) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{55}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ResyncSeen) GetRefs() []string {
@@ -5715,7 +5772,7 @@ type SnapshotTrailer struct {
 
 func (x *SnapshotTrailer) Reset() {
 	*x = SnapshotTrailer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5727,7 +5784,7 @@ func (x *SnapshotTrailer) String() string {
 func (*SnapshotTrailer) ProtoMessage() {}
 
 func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[56]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5740,7 +5797,7 @@ func (x *SnapshotTrailer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotTrailer.ProtoReflect.Descriptor instead.
 func (*SnapshotTrailer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{56}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SnapshotTrailer) GetItems() uint64 {
@@ -5775,7 +5832,7 @@ type Plan struct {
 
 func (x *Plan) Reset() {
 	*x = Plan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5787,7 +5844,7 @@ func (x *Plan) String() string {
 func (*Plan) ProtoMessage() {}
 
 func (x *Plan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[57]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5800,7 +5857,7 @@ func (x *Plan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Plan.ProtoReflect.Descriptor instead.
 func (*Plan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{57}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Plan) GetName() string {
@@ -5872,7 +5929,7 @@ type Wave struct {
 
 func (x *Wave) Reset() {
 	*x = Wave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5884,7 +5941,7 @@ func (x *Wave) String() string {
 func (*Wave) ProtoMessage() {}
 
 func (x *Wave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[58]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5897,7 +5954,7 @@ func (x *Wave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Wave.ProtoReflect.Descriptor instead.
 func (*Wave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{58}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Wave) GetName() string {
@@ -6014,7 +6071,7 @@ type Gate struct {
 
 func (x *Gate) Reset() {
 	*x = Gate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6026,7 +6083,7 @@ func (x *Gate) String() string {
 func (*Gate) ProtoMessage() {}
 
 func (x *Gate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[59]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6039,7 +6096,7 @@ func (x *Gate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gate.ProtoReflect.Descriptor instead.
 func (*Gate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{59}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Gate) GetKind() isGate_Kind {
@@ -6094,7 +6151,7 @@ type Approval struct {
 
 func (x *Approval) Reset() {
 	*x = Approval{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6106,7 +6163,7 @@ func (x *Approval) String() string {
 func (*Approval) ProtoMessage() {}
 
 func (x *Approval) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[60]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6119,7 +6176,7 @@ func (x *Approval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Approval.ProtoReflect.Descriptor instead.
 func (*Approval) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{60}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
 }
 
 // Check sends requests to a URL until it answers with a 2xx status.
@@ -6151,7 +6208,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6163,7 +6220,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[61]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6176,7 +6233,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{61}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Check) GetUrl() string {
@@ -6253,7 +6310,7 @@ type Window struct {
 
 func (x *Window) Reset() {
 	*x = Window{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6265,7 +6322,7 @@ func (x *Window) String() string {
 func (*Window) ProtoMessage() {}
 
 func (x *Window) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[62]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6278,7 +6335,7 @@ func (x *Window) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Window.ProtoReflect.Descriptor instead.
 func (*Window) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{62}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Window) GetAllow() []string {
@@ -6310,7 +6367,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6322,7 +6379,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[63]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6335,7 +6392,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{63}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Release) GetTarget() *Descriptor {
@@ -6398,7 +6455,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6410,7 +6467,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[64]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6423,7 +6480,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{64}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Policy) GetName() string {
@@ -6525,7 +6582,7 @@ type Rollout struct {
 
 func (x *Rollout) Reset() {
 	*x = Rollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6537,7 +6594,7 @@ func (x *Rollout) String() string {
 func (*Rollout) ProtoMessage() {}
 
 func (x *Rollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[65]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6550,7 +6607,7 @@ func (x *Rollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rollout.ProtoReflect.Descriptor instead.
 func (*Rollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{65}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Rollout) GetId() string {
@@ -6740,7 +6797,7 @@ type RolloutItem struct {
 
 func (x *RolloutItem) Reset() {
 	*x = RolloutItem{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6752,7 +6809,7 @@ func (x *RolloutItem) String() string {
 func (*RolloutItem) ProtoMessage() {}
 
 func (x *RolloutItem) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[66]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6765,7 +6822,7 @@ func (x *RolloutItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutItem.ProtoReflect.Descriptor instead.
 func (*RolloutItem) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{66}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RolloutItem) GetRepository() string {
@@ -6853,7 +6910,7 @@ type Cover struct {
 
 func (x *Cover) Reset() {
 	*x = Cover{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6865,7 +6922,7 @@ func (x *Cover) String() string {
 func (*Cover) ProtoMessage() {}
 
 func (x *Cover) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[67]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6878,7 +6935,7 @@ func (x *Cover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cover.ProtoReflect.Descriptor instead.
 func (*Cover) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{67}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Cover) GetKind() Cover_Kind {
@@ -6920,7 +6977,7 @@ type ReleaseFile struct {
 
 func (x *ReleaseFile) Reset() {
 	*x = ReleaseFile{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6932,7 +6989,7 @@ func (x *ReleaseFile) String() string {
 func (*ReleaseFile) ProtoMessage() {}
 
 func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[68]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6945,7 +7002,7 @@ func (x *ReleaseFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseFile.ProtoReflect.Descriptor instead.
 func (*ReleaseFile) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{68}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ReleaseFile) GetName() string {
@@ -6994,7 +7051,7 @@ type Released struct {
 
 func (x *Released) Reset() {
 	*x = Released{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7006,7 +7063,7 @@ func (x *Released) String() string {
 func (*Released) ProtoMessage() {}
 
 func (x *Released) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[69]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7019,7 +7076,7 @@ func (x *Released) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Released.ProtoReflect.Descriptor instead.
 func (*Released) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{69}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Released) GetRelease() *ReleaseFile {
@@ -7067,7 +7124,7 @@ type Undone struct {
 
 func (x *Undone) Reset() {
 	*x = Undone{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7079,7 +7136,7 @@ func (x *Undone) String() string {
 func (*Undone) ProtoMessage() {}
 
 func (x *Undone) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[70]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7092,7 +7149,7 @@ func (x *Undone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Undone.ProtoReflect.Descriptor instead.
 func (*Undone) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{70}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Undone) GetBy() string {
@@ -7140,7 +7197,7 @@ type UndoneImage struct {
 
 func (x *UndoneImage) Reset() {
 	*x = UndoneImage{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7152,7 +7209,7 @@ func (x *UndoneImage) String() string {
 func (*UndoneImage) ProtoMessage() {}
 
 func (x *UndoneImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[71]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7165,7 +7222,7 @@ func (x *UndoneImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoneImage.ProtoReflect.Descriptor instead.
 func (*UndoneImage) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{71}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *UndoneImage) GetDigest() string {
@@ -7222,7 +7279,7 @@ type RolloutWave struct {
 
 func (x *RolloutWave) Reset() {
 	*x = RolloutWave{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7234,7 +7291,7 @@ func (x *RolloutWave) String() string {
 func (*RolloutWave) ProtoMessage() {}
 
 func (x *RolloutWave) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[72]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7247,7 +7304,7 @@ func (x *RolloutWave) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutWave.ProtoReflect.Descriptor instead.
 func (*RolloutWave) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{72}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RolloutWave) GetName() string {
@@ -7323,7 +7380,7 @@ type Exception struct {
 
 func (x *Exception) Reset() {
 	*x = Exception{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7335,7 +7392,7 @@ func (x *Exception) String() string {
 func (*Exception) ProtoMessage() {}
 
 func (x *Exception) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[73]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7348,7 +7405,7 @@ func (x *Exception) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exception.ProtoReflect.Descriptor instead.
 func (*Exception) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{73}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Exception) GetPast() string {
@@ -7414,7 +7471,7 @@ type RolloutGate struct {
 
 func (x *RolloutGate) Reset() {
 	*x = RolloutGate{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7426,7 +7483,7 @@ func (x *RolloutGate) String() string {
 func (*RolloutGate) ProtoMessage() {}
 
 func (x *RolloutGate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[74]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7439,7 +7496,7 @@ func (x *RolloutGate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGate.ProtoReflect.Descriptor instead.
 func (*RolloutGate) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{74}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RolloutGate) GetAfter() bool {
@@ -7553,7 +7610,7 @@ type GateAnswer struct {
 
 func (x *GateAnswer) Reset() {
 	*x = GateAnswer{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7565,7 +7622,7 @@ func (x *GateAnswer) String() string {
 func (*GateAnswer) ProtoMessage() {}
 
 func (x *GateAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[75]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7578,7 +7635,7 @@ func (x *GateAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GateAnswer.ProtoReflect.Descriptor instead.
 func (*GateAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{75}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *GateAnswer) GetAt() *timestamppb.Timestamp {
@@ -7661,7 +7718,7 @@ type RolloutGroup struct {
 
 func (x *RolloutGroup) Reset() {
 	*x = RolloutGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7673,7 +7730,7 @@ func (x *RolloutGroup) String() string {
 func (*RolloutGroup) ProtoMessage() {}
 
 func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[76]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7686,7 +7743,7 @@ func (x *RolloutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutGroup.ProtoReflect.Descriptor instead.
 func (*RolloutGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{76}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RolloutGroup) GetGroup() string {
@@ -7804,7 +7861,7 @@ type RolloutReceipt struct {
 
 func (x *RolloutReceipt) Reset() {
 	*x = RolloutReceipt{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7816,7 +7873,7 @@ func (x *RolloutReceipt) String() string {
 func (*RolloutReceipt) ProtoMessage() {}
 
 func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[77]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7829,7 +7886,7 @@ func (x *RolloutReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutReceipt.ProtoReflect.Descriptor instead.
 func (*RolloutReceipt) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{77}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RolloutReceipt) GetSite() string {
@@ -7895,7 +7952,7 @@ type RolloutStep struct {
 
 func (x *RolloutStep) Reset() {
 	*x = RolloutStep{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7907,7 +7964,7 @@ func (x *RolloutStep) String() string {
 func (*RolloutStep) ProtoMessage() {}
 
 func (x *RolloutStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[78]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7920,7 +7977,7 @@ func (x *RolloutStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutStep.ProtoReflect.Descriptor instead.
 func (*RolloutStep) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{78}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RolloutStep) GetAt() *timestamppb.Timestamp {
@@ -8026,7 +8083,7 @@ type StartRollout struct {
 
 func (x *StartRollout) Reset() {
 	*x = StartRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8038,7 +8095,7 @@ func (x *StartRollout) String() string {
 func (*StartRollout) ProtoMessage() {}
 
 func (x *StartRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[79]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8051,7 +8108,7 @@ func (x *StartRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollout.ProtoReflect.Descriptor instead.
 func (*StartRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *StartRollout) GetRollout() *Rollout {
@@ -8106,7 +8163,7 @@ type SteerRollout struct {
 
 func (x *SteerRollout) Reset() {
 	*x = SteerRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8118,7 +8175,7 @@ func (x *SteerRollout) String() string {
 func (*SteerRollout) ProtoMessage() {}
 
 func (x *SteerRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[80]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8131,7 +8188,7 @@ func (x *SteerRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRollout.ProtoReflect.Descriptor instead.
 func (*SteerRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{80}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SteerRollout) GetId() string {
@@ -8202,7 +8259,7 @@ type ObserveRollout struct {
 
 func (x *ObserveRollout) Reset() {
 	*x = ObserveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8214,7 +8271,7 @@ func (x *ObserveRollout) String() string {
 func (*ObserveRollout) ProtoMessage() {}
 
 func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[81]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8227,7 +8284,7 @@ func (x *ObserveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveRollout.ProtoReflect.Descriptor instead.
 func (*ObserveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{81}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ObserveRollout) GetId() string {
@@ -8292,7 +8349,7 @@ type JoinedGroup struct {
 
 func (x *JoinedGroup) Reset() {
 	*x = JoinedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8304,7 +8361,7 @@ func (x *JoinedGroup) String() string {
 func (*JoinedGroup) ProtoMessage() {}
 
 func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[82]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8317,7 +8374,7 @@ func (x *JoinedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinedGroup.ProtoReflect.Descriptor instead.
 func (*JoinedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{82}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *JoinedGroup) GetGroup() string {
@@ -8355,7 +8412,7 @@ type ObservedGroup struct {
 
 func (x *ObservedGroup) Reset() {
 	*x = ObservedGroup{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8367,7 +8424,7 @@ func (x *ObservedGroup) String() string {
 func (*ObservedGroup) ProtoMessage() {}
 
 func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[83]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8380,7 +8437,7 @@ func (x *ObservedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedGroup.ProtoReflect.Descriptor instead.
 func (*ObservedGroup) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{83}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ObservedGroup) GetGroup() string {
@@ -8441,7 +8498,7 @@ type ObservedCheck struct {
 
 func (x *ObservedCheck) Reset() {
 	*x = ObservedCheck{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8453,7 +8510,7 @@ func (x *ObservedCheck) String() string {
 func (*ObservedCheck) ProtoMessage() {}
 
 func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[84]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8466,7 +8523,7 @@ func (x *ObservedCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedCheck.ProtoReflect.Descriptor instead.
 func (*ObservedCheck) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{84}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ObservedCheck) GetWave() uint32 {
@@ -8533,7 +8590,7 @@ type ArchivedRollout struct {
 
 func (x *ArchivedRollout) Reset() {
 	*x = ArchivedRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8545,7 +8602,7 @@ func (x *ArchivedRollout) String() string {
 func (*ArchivedRollout) ProtoMessage() {}
 
 func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[85]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8558,7 +8615,7 @@ func (x *ArchivedRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchivedRollout.ProtoReflect.Descriptor instead.
 func (*ArchivedRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{85}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ArchivedRollout) GetId() string {
@@ -8593,7 +8650,7 @@ type ArchiveRollout struct {
 
 func (x *ArchiveRollout) Reset() {
 	*x = ArchiveRollout{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8605,7 +8662,7 @@ func (x *ArchiveRollout) String() string {
 func (*ArchiveRollout) ProtoMessage() {}
 
 func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[86]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8618,7 +8675,7 @@ func (x *ArchiveRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArchiveRollout.ProtoReflect.Descriptor instead.
 func (*ArchiveRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{86}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ArchiveRollout) GetRollout() *ArchivedRollout {
@@ -8645,7 +8702,7 @@ type StoredPlan struct {
 
 func (x *StoredPlan) Reset() {
 	*x = StoredPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8657,7 +8714,7 @@ func (x *StoredPlan) String() string {
 func (*StoredPlan) ProtoMessage() {}
 
 func (x *StoredPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[87]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8670,7 +8727,7 @@ func (x *StoredPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredPlan.ProtoReflect.Descriptor instead.
 func (*StoredPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{87}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *StoredPlan) GetName() string {
@@ -8714,7 +8771,7 @@ type SetPlan struct {
 
 func (x *SetPlan) Reset() {
 	*x = SetPlan{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8726,7 +8783,7 @@ func (x *SetPlan) String() string {
 func (*SetPlan) ProtoMessage() {}
 
 func (x *SetPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[88]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8739,7 +8796,7 @@ func (x *SetPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlan.ProtoReflect.Descriptor instead.
 func (*SetPlan) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{88}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SetPlan) GetName() string {
@@ -8771,7 +8828,7 @@ type SetPolicies struct {
 
 func (x *SetPolicies) Reset() {
 	*x = SetPolicies{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[89]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8783,7 +8840,7 @@ func (x *SetPolicies) String() string {
 func (*SetPolicies) ProtoMessage() {}
 
 func (x *SetPolicies) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[89]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8796,7 +8853,7 @@ func (x *SetPolicies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPolicies.ProtoReflect.Descriptor instead.
 func (*SetPolicies) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{89}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *SetPolicies) GetPolicies() []*Policy {
@@ -8844,7 +8901,7 @@ type Freeze struct {
 
 func (x *Freeze) Reset() {
 	*x = Freeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[90]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8856,7 +8913,7 @@ func (x *Freeze) String() string {
 func (*Freeze) ProtoMessage() {}
 
 func (x *Freeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[90]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8869,7 +8926,7 @@ func (x *Freeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Freeze.ProtoReflect.Descriptor instead.
 func (*Freeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{90}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Freeze) GetGroup() string {
@@ -8940,7 +8997,7 @@ type FreezeException struct {
 
 func (x *FreezeException) Reset() {
 	*x = FreezeException{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[91]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8952,7 +9009,7 @@ func (x *FreezeException) String() string {
 func (*FreezeException) ProtoMessage() {}
 
 func (x *FreezeException) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[91]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8965,7 +9022,7 @@ func (x *FreezeException) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeException.ProtoReflect.Descriptor instead.
 func (*FreezeException) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{91}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *FreezeException) GetRollout() string {
@@ -9022,7 +9079,7 @@ type FrozenReturn struct {
 
 func (x *FrozenReturn) Reset() {
 	*x = FrozenReturn{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[92]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9034,7 +9091,7 @@ func (x *FrozenReturn) String() string {
 func (*FrozenReturn) ProtoMessage() {}
 
 func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[92]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9047,7 +9104,7 @@ func (x *FrozenReturn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenReturn.ProtoReflect.Descriptor instead.
 func (*FrozenReturn) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{92}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *FrozenReturn) GetRepository() string {
@@ -9099,7 +9156,7 @@ type SetFreeze struct {
 
 func (x *SetFreeze) Reset() {
 	*x = SetFreeze{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[93]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9111,7 +9168,7 @@ func (x *SetFreeze) String() string {
 func (*SetFreeze) ProtoMessage() {}
 
 func (x *SetFreeze) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[93]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9124,7 +9181,7 @@ func (x *SetFreeze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreeze.ProtoReflect.Descriptor instead.
 func (*SetFreeze) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{93}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *SetFreeze) GetFreeze() *Freeze {
@@ -9152,7 +9209,7 @@ type SetFreezesAbove struct {
 
 func (x *SetFreezesAbove) Reset() {
 	*x = SetFreezesAbove{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[94]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9164,7 +9221,7 @@ func (x *SetFreezesAbove) String() string {
 func (*SetFreezesAbove) ProtoMessage() {}
 
 func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[94]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9177,7 +9234,7 @@ func (x *SetFreezesAbove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezesAbove.ProtoReflect.Descriptor instead.
 func (*SetFreezesAbove) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{94}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *SetFreezesAbove) GetFreezes() []*Freeze {
@@ -9202,7 +9259,7 @@ type NoteFreezes struct {
 
 func (x *NoteFreezes) Reset() {
 	*x = NoteFreezes{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[95]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9214,7 +9271,7 @@ func (x *NoteFreezes) String() string {
 func (*NoteFreezes) ProtoMessage() {}
 
 func (x *NoteFreezes) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[95]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9227,7 +9284,7 @@ func (x *NoteFreezes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoteFreezes.ProtoReflect.Descriptor instead.
 func (*NoteFreezes) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{95}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *NoteFreezes) GetBelow() []*Freeze {
@@ -9268,7 +9325,7 @@ type FrozenTag struct {
 
 func (x *FrozenTag) Reset() {
 	*x = FrozenTag{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[96]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9280,7 +9337,7 @@ func (x *FrozenTag) String() string {
 func (*FrozenTag) ProtoMessage() {}
 
 func (x *FrozenTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[96]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9293,7 +9350,7 @@ func (x *FrozenTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenTag.ProtoReflect.Descriptor instead.
 func (*FrozenTag) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{96}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *FrozenTag) GetRepository() string {
@@ -9339,7 +9396,7 @@ type FormerRecord struct {
 
 func (x *FormerRecord) Reset() {
 	*x = FormerRecord{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[97]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9351,7 +9408,7 @@ func (x *FormerRecord) String() string {
 func (*FormerRecord) ProtoMessage() {}
 
 func (x *FormerRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[97]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9364,7 +9421,7 @@ func (x *FormerRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FormerRecord.ProtoReflect.Descriptor instead.
 func (*FormerRecord) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{97}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *FormerRecord) GetRecord() *Record {
@@ -9403,7 +9460,7 @@ type FrozenReport struct {
 
 func (x *FrozenReport) Reset() {
 	*x = FrozenReport{}
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[98]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9415,7 +9472,7 @@ func (x *FrozenReport) String() string {
 func (*FrozenReport) ProtoMessage() {}
 
 func (x *FrozenReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[98]
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9428,7 +9485,7 @@ func (x *FrozenReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FrozenReport.ProtoReflect.Descriptor instead.
 func (*FrozenReport) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{98}
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *FrozenReport) GetGroup() string {
@@ -9562,12 +9619,15 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"o\n" +
 	"\fGroupConfigs\x128\n" +
 	"\aconfigs\x18\x01 \x03(\v2\x1e.fanout.catalog.v1.GroupConfigR\aconfigs\x12%\n" +
-	"\x0eallow_removals\x18\x02 \x01(\bR\rallowRemovals\"\x94\x01\n" +
+	"\x0eallow_removals\x18\x02 \x01(\bR\rallowRemovals\"\xc6\x01\n" +
 	"\vGroupConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x126\n" +
 	"\x06values\x18\x03 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x06values\x12!\n" +
-	"\fdisplay_name\x18\x04 \x01(\tR\vdisplayName\"\xa2\x03\n" +
+	"\fdisplay_name\x18\x04 \x01(\tR\vdisplayName\x120\n" +
+	"\x04pull\x18\x05 \x01(\v2\x1c.fanout.catalog.v1.PullRulesR\x04pull\"%\n" +
+	"\tPullRules\x12\x18\n" +
+	"\aprivate\x18\x01 \x01(\tR\aprivate\"\xa2\x03\n" +
 	"\vGroupValues\x12B\n" +
 	"\x06labels\x18\x01 \x03(\v2*.fanout.catalog.v1.GroupValues.LabelsEntryR\x06labels\x12?\n" +
 	"\frepositories\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.PatternsR\frepositories\x125\n" +
@@ -10256,7 +10316,7 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 103)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 104)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Obstacle)(0),                 // 0: fanout.catalog.v1.Obstacle
 	(Cover_Kind)(0),               // 1: fanout.catalog.v1.Cover.Kind
@@ -10278,125 +10338,126 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*GroupSettings)(nil),         // 17: fanout.catalog.v1.GroupSettings
 	(*GroupConfigs)(nil),          // 18: fanout.catalog.v1.GroupConfigs
 	(*GroupConfig)(nil),           // 19: fanout.catalog.v1.GroupConfig
-	(*GroupValues)(nil),           // 20: fanout.catalog.v1.GroupValues
-	(*Patterns)(nil),              // 21: fanout.catalog.v1.Patterns
-	(*SetGroupConfigs)(nil),       // 22: fanout.catalog.v1.SetGroupConfigs
-	(*PublishSettings)(nil),       // 23: fanout.catalog.v1.PublishSettings
-	(*DriftSettings)(nil),         // 24: fanout.catalog.v1.DriftSettings
-	(*Group)(nil),                 // 25: fanout.catalog.v1.Group
-	(*GroupSite)(nil),             // 26: fanout.catalog.v1.GroupSite
-	(*Command)(nil),               // 27: fanout.catalog.v1.Command
-	(*Change)(nil),                // 28: fanout.catalog.v1.Change
-	(*ApplySettings)(nil),         // 29: fanout.catalog.v1.ApplySettings
-	(*ReplaceRecords)(nil),        // 30: fanout.catalog.v1.ReplaceRecords
-	(*ReplaceRecord)(nil),         // 31: fanout.catalog.v1.ReplaceRecord
-	(*SetLevel)(nil),              // 32: fanout.catalog.v1.SetLevel
-	(*Found)(nil),                 // 33: fanout.catalog.v1.Found
-	(*Publish)(nil),               // 34: fanout.catalog.v1.Publish
-	(*Pin)(nil),                   // 35: fanout.catalog.v1.Pin
-	(*Unpublish)(nil),             // 36: fanout.catalog.v1.Unpublish
-	(*Import)(nil),                // 37: fanout.catalog.v1.Import
-	(*Shed)(nil),                  // 38: fanout.catalog.v1.Shed
-	(*ResyncProgress)(nil),        // 39: fanout.catalog.v1.ResyncProgress
-	(*Served)(nil),                // 40: fanout.catalog.v1.Served
-	(*SetMember)(nil),             // 41: fanout.catalog.v1.SetMember
-	(*RemoveMember)(nil),          // 42: fanout.catalog.v1.RemoveMember
-	(*SetSettings)(nil),           // 43: fanout.catalog.v1.SetSettings
-	(*SetGroup)(nil),              // 44: fanout.catalog.v1.SetGroup
-	(*ForgetGroup)(nil),           // 45: fanout.catalog.v1.ForgetGroup
-	(*Prune)(nil),                 // 46: fanout.catalog.v1.Prune
-	(*Conflict)(nil),              // 47: fanout.catalog.v1.Conflict
-	(*NoteConflict)(nil),          // 48: fanout.catalog.v1.NoteConflict
-	(*SettleConflict)(nil),        // 49: fanout.catalog.v1.SettleConflict
-	(*Deletion)(nil),              // 50: fanout.catalog.v1.Deletion
-	(*NoteDeletion)(nil),          // 51: fanout.catalog.v1.NoteDeletion
-	(*Expire)(nil),                // 52: fanout.catalog.v1.Expire
-	(*SettleDeletion)(nil),        // 53: fanout.catalog.v1.SettleDeletion
-	(*AcceptEpoch)(nil),           // 54: fanout.catalog.v1.AcceptEpoch
-	(*RestoreCatalog)(nil),        // 55: fanout.catalog.v1.RestoreCatalog
-	(*SnapshotItem)(nil),          // 56: fanout.catalog.v1.SnapshotItem
-	(*SnapshotHeader)(nil),        // 57: fanout.catalog.v1.SnapshotHeader
-	(*ResyncSeen)(nil),            // 58: fanout.catalog.v1.ResyncSeen
-	(*SnapshotTrailer)(nil),       // 59: fanout.catalog.v1.SnapshotTrailer
-	(*Plan)(nil),                  // 60: fanout.catalog.v1.Plan
-	(*Wave)(nil),                  // 61: fanout.catalog.v1.Wave
-	(*Gate)(nil),                  // 62: fanout.catalog.v1.Gate
-	(*Approval)(nil),              // 63: fanout.catalog.v1.Approval
-	(*Check)(nil),                 // 64: fanout.catalog.v1.Check
-	(*Window)(nil),                // 65: fanout.catalog.v1.Window
-	(*Release)(nil),               // 66: fanout.catalog.v1.Release
-	(*Policy)(nil),                // 67: fanout.catalog.v1.Policy
-	(*Rollout)(nil),               // 68: fanout.catalog.v1.Rollout
-	(*RolloutItem)(nil),           // 69: fanout.catalog.v1.RolloutItem
-	(*Cover)(nil),                 // 70: fanout.catalog.v1.Cover
-	(*ReleaseFile)(nil),           // 71: fanout.catalog.v1.ReleaseFile
-	(*Released)(nil),              // 72: fanout.catalog.v1.Released
-	(*Undone)(nil),                // 73: fanout.catalog.v1.Undone
-	(*UndoneImage)(nil),           // 74: fanout.catalog.v1.UndoneImage
-	(*RolloutWave)(nil),           // 75: fanout.catalog.v1.RolloutWave
-	(*Exception)(nil),             // 76: fanout.catalog.v1.Exception
-	(*RolloutGate)(nil),           // 77: fanout.catalog.v1.RolloutGate
-	(*GateAnswer)(nil),            // 78: fanout.catalog.v1.GateAnswer
-	(*RolloutGroup)(nil),          // 79: fanout.catalog.v1.RolloutGroup
-	(*RolloutReceipt)(nil),        // 80: fanout.catalog.v1.RolloutReceipt
-	(*RolloutStep)(nil),           // 81: fanout.catalog.v1.RolloutStep
-	(*StartRollout)(nil),          // 82: fanout.catalog.v1.StartRollout
-	(*SteerRollout)(nil),          // 83: fanout.catalog.v1.SteerRollout
-	(*ObserveRollout)(nil),        // 84: fanout.catalog.v1.ObserveRollout
-	(*JoinedGroup)(nil),           // 85: fanout.catalog.v1.JoinedGroup
-	(*ObservedGroup)(nil),         // 86: fanout.catalog.v1.ObservedGroup
-	(*ObservedCheck)(nil),         // 87: fanout.catalog.v1.ObservedCheck
-	(*ArchivedRollout)(nil),       // 88: fanout.catalog.v1.ArchivedRollout
-	(*ArchiveRollout)(nil),        // 89: fanout.catalog.v1.ArchiveRollout
-	(*StoredPlan)(nil),            // 90: fanout.catalog.v1.StoredPlan
-	(*SetPlan)(nil),               // 91: fanout.catalog.v1.SetPlan
-	(*SetPolicies)(nil),           // 92: fanout.catalog.v1.SetPolicies
-	(*Freeze)(nil),                // 93: fanout.catalog.v1.Freeze
-	(*FreezeException)(nil),       // 94: fanout.catalog.v1.FreezeException
-	(*FrozenReturn)(nil),          // 95: fanout.catalog.v1.FrozenReturn
-	(*SetFreeze)(nil),             // 96: fanout.catalog.v1.SetFreeze
-	(*SetFreezesAbove)(nil),       // 97: fanout.catalog.v1.SetFreezesAbove
-	(*NoteFreezes)(nil),           // 98: fanout.catalog.v1.NoteFreezes
-	(*FrozenTag)(nil),             // 99: fanout.catalog.v1.FrozenTag
-	(*FormerRecord)(nil),          // 100: fanout.catalog.v1.FormerRecord
-	(*FrozenReport)(nil),          // 101: fanout.catalog.v1.FrozenReport
-	nil,                           // 102: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 103: fanout.catalog.v1.GroupValues.LabelsEntry
-	nil,                           // 104: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 105: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 106: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 107: google.protobuf.Duration
-	(*Signature)(nil),             // 108: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 109: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 110: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 111: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 112: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 113: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 114: fanout.catalog.v1.SetAuthority
-	(*SetBudgets)(nil),            // 115: fanout.catalog.v1.SetBudgets
-	(*SetRateOverride)(nil),       // 116: fanout.catalog.v1.SetRateOverride
-	(*NoteEpisodes)(nil),          // 117: fanout.catalog.v1.NoteEpisodes
-	(*Episode)(nil),               // 118: fanout.catalog.v1.Episode
-	(*Access)(nil),                // 119: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 120: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 121: fanout.catalog.v1.RateOverride
+	(*PullRules)(nil),             // 20: fanout.catalog.v1.PullRules
+	(*GroupValues)(nil),           // 21: fanout.catalog.v1.GroupValues
+	(*Patterns)(nil),              // 22: fanout.catalog.v1.Patterns
+	(*SetGroupConfigs)(nil),       // 23: fanout.catalog.v1.SetGroupConfigs
+	(*PublishSettings)(nil),       // 24: fanout.catalog.v1.PublishSettings
+	(*DriftSettings)(nil),         // 25: fanout.catalog.v1.DriftSettings
+	(*Group)(nil),                 // 26: fanout.catalog.v1.Group
+	(*GroupSite)(nil),             // 27: fanout.catalog.v1.GroupSite
+	(*Command)(nil),               // 28: fanout.catalog.v1.Command
+	(*Change)(nil),                // 29: fanout.catalog.v1.Change
+	(*ApplySettings)(nil),         // 30: fanout.catalog.v1.ApplySettings
+	(*ReplaceRecords)(nil),        // 31: fanout.catalog.v1.ReplaceRecords
+	(*ReplaceRecord)(nil),         // 32: fanout.catalog.v1.ReplaceRecord
+	(*SetLevel)(nil),              // 33: fanout.catalog.v1.SetLevel
+	(*Found)(nil),                 // 34: fanout.catalog.v1.Found
+	(*Publish)(nil),               // 35: fanout.catalog.v1.Publish
+	(*Pin)(nil),                   // 36: fanout.catalog.v1.Pin
+	(*Unpublish)(nil),             // 37: fanout.catalog.v1.Unpublish
+	(*Import)(nil),                // 38: fanout.catalog.v1.Import
+	(*Shed)(nil),                  // 39: fanout.catalog.v1.Shed
+	(*ResyncProgress)(nil),        // 40: fanout.catalog.v1.ResyncProgress
+	(*Served)(nil),                // 41: fanout.catalog.v1.Served
+	(*SetMember)(nil),             // 42: fanout.catalog.v1.SetMember
+	(*RemoveMember)(nil),          // 43: fanout.catalog.v1.RemoveMember
+	(*SetSettings)(nil),           // 44: fanout.catalog.v1.SetSettings
+	(*SetGroup)(nil),              // 45: fanout.catalog.v1.SetGroup
+	(*ForgetGroup)(nil),           // 46: fanout.catalog.v1.ForgetGroup
+	(*Prune)(nil),                 // 47: fanout.catalog.v1.Prune
+	(*Conflict)(nil),              // 48: fanout.catalog.v1.Conflict
+	(*NoteConflict)(nil),          // 49: fanout.catalog.v1.NoteConflict
+	(*SettleConflict)(nil),        // 50: fanout.catalog.v1.SettleConflict
+	(*Deletion)(nil),              // 51: fanout.catalog.v1.Deletion
+	(*NoteDeletion)(nil),          // 52: fanout.catalog.v1.NoteDeletion
+	(*Expire)(nil),                // 53: fanout.catalog.v1.Expire
+	(*SettleDeletion)(nil),        // 54: fanout.catalog.v1.SettleDeletion
+	(*AcceptEpoch)(nil),           // 55: fanout.catalog.v1.AcceptEpoch
+	(*RestoreCatalog)(nil),        // 56: fanout.catalog.v1.RestoreCatalog
+	(*SnapshotItem)(nil),          // 57: fanout.catalog.v1.SnapshotItem
+	(*SnapshotHeader)(nil),        // 58: fanout.catalog.v1.SnapshotHeader
+	(*ResyncSeen)(nil),            // 59: fanout.catalog.v1.ResyncSeen
+	(*SnapshotTrailer)(nil),       // 60: fanout.catalog.v1.SnapshotTrailer
+	(*Plan)(nil),                  // 61: fanout.catalog.v1.Plan
+	(*Wave)(nil),                  // 62: fanout.catalog.v1.Wave
+	(*Gate)(nil),                  // 63: fanout.catalog.v1.Gate
+	(*Approval)(nil),              // 64: fanout.catalog.v1.Approval
+	(*Check)(nil),                 // 65: fanout.catalog.v1.Check
+	(*Window)(nil),                // 66: fanout.catalog.v1.Window
+	(*Release)(nil),               // 67: fanout.catalog.v1.Release
+	(*Policy)(nil),                // 68: fanout.catalog.v1.Policy
+	(*Rollout)(nil),               // 69: fanout.catalog.v1.Rollout
+	(*RolloutItem)(nil),           // 70: fanout.catalog.v1.RolloutItem
+	(*Cover)(nil),                 // 71: fanout.catalog.v1.Cover
+	(*ReleaseFile)(nil),           // 72: fanout.catalog.v1.ReleaseFile
+	(*Released)(nil),              // 73: fanout.catalog.v1.Released
+	(*Undone)(nil),                // 74: fanout.catalog.v1.Undone
+	(*UndoneImage)(nil),           // 75: fanout.catalog.v1.UndoneImage
+	(*RolloutWave)(nil),           // 76: fanout.catalog.v1.RolloutWave
+	(*Exception)(nil),             // 77: fanout.catalog.v1.Exception
+	(*RolloutGate)(nil),           // 78: fanout.catalog.v1.RolloutGate
+	(*GateAnswer)(nil),            // 79: fanout.catalog.v1.GateAnswer
+	(*RolloutGroup)(nil),          // 80: fanout.catalog.v1.RolloutGroup
+	(*RolloutReceipt)(nil),        // 81: fanout.catalog.v1.RolloutReceipt
+	(*RolloutStep)(nil),           // 82: fanout.catalog.v1.RolloutStep
+	(*StartRollout)(nil),          // 83: fanout.catalog.v1.StartRollout
+	(*SteerRollout)(nil),          // 84: fanout.catalog.v1.SteerRollout
+	(*ObserveRollout)(nil),        // 85: fanout.catalog.v1.ObserveRollout
+	(*JoinedGroup)(nil),           // 86: fanout.catalog.v1.JoinedGroup
+	(*ObservedGroup)(nil),         // 87: fanout.catalog.v1.ObservedGroup
+	(*ObservedCheck)(nil),         // 88: fanout.catalog.v1.ObservedCheck
+	(*ArchivedRollout)(nil),       // 89: fanout.catalog.v1.ArchivedRollout
+	(*ArchiveRollout)(nil),        // 90: fanout.catalog.v1.ArchiveRollout
+	(*StoredPlan)(nil),            // 91: fanout.catalog.v1.StoredPlan
+	(*SetPlan)(nil),               // 92: fanout.catalog.v1.SetPlan
+	(*SetPolicies)(nil),           // 93: fanout.catalog.v1.SetPolicies
+	(*Freeze)(nil),                // 94: fanout.catalog.v1.Freeze
+	(*FreezeException)(nil),       // 95: fanout.catalog.v1.FreezeException
+	(*FrozenReturn)(nil),          // 96: fanout.catalog.v1.FrozenReturn
+	(*SetFreeze)(nil),             // 97: fanout.catalog.v1.SetFreeze
+	(*SetFreezesAbove)(nil),       // 98: fanout.catalog.v1.SetFreezesAbove
+	(*NoteFreezes)(nil),           // 99: fanout.catalog.v1.NoteFreezes
+	(*FrozenTag)(nil),             // 100: fanout.catalog.v1.FrozenTag
+	(*FormerRecord)(nil),          // 101: fanout.catalog.v1.FormerRecord
+	(*FrozenReport)(nil),          // 102: fanout.catalog.v1.FrozenReport
+	nil,                           // 103: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 104: fanout.catalog.v1.GroupValues.LabelsEntry
+	nil,                           // 105: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 106: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 107: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 108: google.protobuf.Duration
+	(*Signature)(nil),             // 109: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 110: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 111: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 112: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 113: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 114: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 115: fanout.catalog.v1.SetAuthority
+	(*SetBudgets)(nil),            // 116: fanout.catalog.v1.SetBudgets
+	(*SetRateOverride)(nil),       // 117: fanout.catalog.v1.SetRateOverride
+	(*NoteEpisodes)(nil),          // 118: fanout.catalog.v1.NoteEpisodes
+	(*Episode)(nil),               // 119: fanout.catalog.v1.Episode
+	(*Access)(nil),                // 120: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 121: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 122: fanout.catalog.v1.RateOverride
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	3,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
 	3,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	106, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	106, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
-	66,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	107, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	108, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	107, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	107, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	67,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
+	108, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	109, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
 	5,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	106, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	106, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	106, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	107, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	107, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	107, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
 	6,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
-	106, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
-	106, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
-	106, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
+	107, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
+	107, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
+	107, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
 	7,   // 15: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
 	10,  // 16: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
 	11,  // 17: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
@@ -10405,220 +10466,221 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	15,  // 20: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
 	13,  // 21: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
 	9,   // 22: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	102, // 23: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	103, // 23: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
 	9,   // 24: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	23,  // 25: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	24,  // 26: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	107, // 27: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	20,  // 28: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
+	24,  // 25: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	25,  // 26: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	108, // 27: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	21,  // 28: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
 	19,  // 29: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
-	20,  // 30: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
-	103, // 31: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
-	21,  // 32: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
-	21,  // 33: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
-	10,  // 34: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
-	104, // 35: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	15,  // 36: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	26,  // 37: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	12,  // 38: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	20,  // 39: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
-	106, // 40: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	28,  // 41: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	33,  // 42: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	34,  // 43: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	36,  // 44: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	37,  // 45: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	41,  // 46: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	42,  // 47: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	43,  // 48: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	44,  // 49: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	45,  // 50: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	46,  // 51: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	48,  // 52: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	49,  // 53: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	54,  // 54: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	55,  // 55: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	51,  // 56: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	53,  // 57: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	82,  // 58: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	83,  // 59: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	84,  // 60: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	92,  // 61: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	96,  // 62: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	97,  // 63: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	32,  // 64: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	109, // 65: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	30,  // 66: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	110, // 67: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	111, // 68: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	112, // 69: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	113, // 70: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	114, // 71: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	89,  // 72: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	91,  // 73: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	94,  // 74: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	52,  // 75: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	38,  // 76: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	115, // 77: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	116, // 78: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
-	22,  // 79: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
-	29,  // 80: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
-	98,  // 81: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
-	117, // 82: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
-	28,  // 83: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
-	67,  // 84: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
-	31,  // 85: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	4,   // 86: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	3,   // 87: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 88: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	106, // 89: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	106, // 90: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	35,  // 91: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	106, // 92: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	3,   // 93: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 94: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	7,   // 95: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	8,   // 96: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	15,  // 97: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 98: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	99,  // 99: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	7,   // 100: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	15,  // 101: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	7,   // 102: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	15,  // 103: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	16,  // 104: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	17,  // 105: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	25,  // 106: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	3,   // 107: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	106, // 108: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	106, // 109: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	106, // 110: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	47,  // 111: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	106, // 112: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	4,   // 113: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	25,  // 114: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	8,   // 115: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	68,  // 116: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	67,  // 117: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	93,  // 118: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	72,  // 119: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	57,  // 120: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	4,   // 121: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	16,  // 122: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	25,  // 123: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	59,  // 124: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	58,  // 125: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	47,  // 126: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	50,  // 127: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	68,  // 128: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	88,  // 129: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	93,  // 130: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
-	99,  // 131: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
-	118, // 132: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
-	7,   // 133: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	8,   // 134: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	106, // 135: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	17,  // 136: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	15,  // 137: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	67,  // 138: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	93,  // 139: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	93,  // 140: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	39,  // 141: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	40,  // 142: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	119, // 143: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	120, // 144: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	90,  // 145: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	72,  // 146: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	88,  // 147: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	74,  // 148: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	121, // 149: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	13,  // 150: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	61,  // 151: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	107, // 152: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	62,  // 153: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	62,  // 154: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	65,  // 155: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	107, // 156: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	105, // 157: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	63,  // 158: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	64,  // 159: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	107, // 160: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	107, // 161: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	3,   // 162: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 163: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	107, // 164: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	69,  // 165: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	60,  // 166: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	75,  // 167: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	79,  // 168: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	106, // 169: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	106, // 170: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	81,  // 171: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	71,  // 172: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	73,  // 173: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	69,  // 174: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	3,   // 175: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 176: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	70,  // 177: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	1,   // 178: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	106, // 179: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	71,  // 180: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	106, // 181: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	106, // 182: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	76,  // 183: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	73,  // 184: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	106, // 185: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	106, // 186: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	107, // 187: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	77,  // 188: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	76,  // 189: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	106, // 190: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	107, // 191: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	107, // 192: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	106, // 193: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	78,  // 194: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	106, // 195: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	106, // 196: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	106, // 197: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	107, // 198: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	80,  // 199: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 200: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	106, // 201: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	106, // 202: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	106, // 203: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	2,   // 204: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	68,  // 205: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	86,  // 206: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	87,  // 207: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	107, // 208: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	85,  // 209: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 210: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	107, // 211: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	78,  // 212: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	106, // 213: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	88,  // 214: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	106, // 215: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	67,  // 216: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	67,  // 217: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	106, // 218: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	106, // 219: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	94,  // 220: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	106, // 221: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	95,  // 222: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	93,  // 223: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	93,  // 224: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	93,  // 225: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	99,  // 226: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	100, // 227: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	101, // 228: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	4,   // 229: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	106, // 230: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	106, // 231: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	232, // [232:232] is the sub-list for method output_type
-	232, // [232:232] is the sub-list for method input_type
-	232, // [232:232] is the sub-list for extension type_name
-	232, // [232:232] is the sub-list for extension extendee
-	0,   // [0:232] is the sub-list for field type_name
+	21,  // 30: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
+	20,  // 31: fanout.catalog.v1.GroupConfig.pull:type_name -> fanout.catalog.v1.PullRules
+	104, // 32: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
+	22,  // 33: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
+	22,  // 34: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
+	10,  // 35: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
+	105, // 36: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	15,  // 37: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	27,  // 38: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	12,  // 39: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	21,  // 40: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
+	107, // 41: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	29,  // 42: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	34,  // 43: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	35,  // 44: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	37,  // 45: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	38,  // 46: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	42,  // 47: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	43,  // 48: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	44,  // 49: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	45,  // 50: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	46,  // 51: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	47,  // 52: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	49,  // 53: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	50,  // 54: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	55,  // 55: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	56,  // 56: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	52,  // 57: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	54,  // 58: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	83,  // 59: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	84,  // 60: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	85,  // 61: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	93,  // 62: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	97,  // 63: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	98,  // 64: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	33,  // 65: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	110, // 66: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	31,  // 67: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	111, // 68: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	112, // 69: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	113, // 70: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	114, // 71: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	115, // 72: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	90,  // 73: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	92,  // 74: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	95,  // 75: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	53,  // 76: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	39,  // 77: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
+	116, // 78: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	117, // 79: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	23,  // 80: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
+	30,  // 81: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
+	99,  // 82: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
+	118, // 83: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
+	29,  // 84: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
+	68,  // 85: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
+	32,  // 86: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	4,   // 87: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	3,   // 88: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 89: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	107, // 90: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	107, // 91: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	36,  // 92: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	107, // 93: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	3,   // 94: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 95: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	7,   // 96: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	8,   // 97: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	15,  // 98: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 99: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	100, // 100: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	7,   // 101: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	15,  // 102: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	7,   // 103: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	15,  // 104: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	16,  // 105: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	17,  // 106: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	26,  // 107: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	3,   // 108: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	107, // 109: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	107, // 110: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	107, // 111: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	48,  // 112: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	107, // 113: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	4,   // 114: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	26,  // 115: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	8,   // 116: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	69,  // 117: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	68,  // 118: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	94,  // 119: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	73,  // 120: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	58,  // 121: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	4,   // 122: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	16,  // 123: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	26,  // 124: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	60,  // 125: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	59,  // 126: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	48,  // 127: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	51,  // 128: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	69,  // 129: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	89,  // 130: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	94,  // 131: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
+	100, // 132: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
+	119, // 133: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
+	7,   // 134: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	8,   // 135: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	107, // 136: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	17,  // 137: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	15,  // 138: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	68,  // 139: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	94,  // 140: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	94,  // 141: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	40,  // 142: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	41,  // 143: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	120, // 144: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	121, // 145: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	91,  // 146: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	73,  // 147: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	89,  // 148: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	75,  // 149: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	122, // 150: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	13,  // 151: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	62,  // 152: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	108, // 153: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	63,  // 154: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	63,  // 155: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	66,  // 156: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	108, // 157: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	106, // 158: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	64,  // 159: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	65,  // 160: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	108, // 161: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	108, // 162: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	3,   // 163: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 164: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	108, // 165: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	70,  // 166: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	61,  // 167: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	76,  // 168: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	80,  // 169: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	107, // 170: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	107, // 171: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	82,  // 172: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	72,  // 173: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	74,  // 174: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	70,  // 175: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	3,   // 176: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 177: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	71,  // 178: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	1,   // 179: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	107, // 180: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	72,  // 181: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	107, // 182: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	107, // 183: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	77,  // 184: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	74,  // 185: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	107, // 186: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	107, // 187: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	108, // 188: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	78,  // 189: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	77,  // 190: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	107, // 191: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	108, // 192: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	108, // 193: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	107, // 194: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	79,  // 195: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	107, // 196: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	107, // 197: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	107, // 198: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	108, // 199: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	81,  // 200: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 201: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	107, // 202: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	107, // 203: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	107, // 204: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	2,   // 205: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	69,  // 206: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	87,  // 207: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	88,  // 208: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	108, // 209: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	86,  // 210: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 211: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	108, // 212: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	79,  // 213: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	107, // 214: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	89,  // 215: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	107, // 216: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	68,  // 217: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	68,  // 218: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	107, // 219: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	107, // 220: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	95,  // 221: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	107, // 222: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	96,  // 223: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	94,  // 224: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	94,  // 225: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	94,  // 226: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	100, // 227: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	101, // 228: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	102, // 229: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	4,   // 230: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	107, // 231: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	107, // 232: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	233, // [233:233] is the sub-list for method output_type
+	233, // [233:233] is the sub-list for method input_type
+	233, // [233:233] is the sub-list for extension type_name
+	233, // [233:233] is the sub-list for extension extendee
+	0,   // [0:233] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -10630,8 +10692,8 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 	file_fanout_catalog_v1_budget_proto_init()
 	file_fanout_catalog_v1_episode_proto_init()
 	file_fanout_catalog_v1_trust_proto_init()
-	file_fanout_catalog_v1_catalog_proto_msgTypes[17].OneofWrappers = []any{}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[25].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[18].OneofWrappers = []any{}
+	file_fanout_catalog_v1_catalog_proto_msgTypes[26].OneofWrappers = []any{
 		(*Change_Found)(nil),
 		(*Change_Publish)(nil),
 		(*Change_Unpublish)(nil),
@@ -10674,8 +10736,8 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_NoteFreezes)(nil),
 		(*Change_NoteEpisodes)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[34].OneofWrappers = []any{}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[53].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[35].OneofWrappers = []any{}
+	file_fanout_catalog_v1_catalog_proto_msgTypes[54].OneofWrappers = []any{
 		(*SnapshotItem_Header)(nil),
 		(*SnapshotItem_Record)(nil),
 		(*SnapshotItem_Member)(nil),
@@ -10690,18 +10752,18 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*SnapshotItem_FrozenTag)(nil),
 		(*SnapshotItem_Episode)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[59].OneofWrappers = []any{
+	file_fanout_catalog_v1_catalog_proto_msgTypes[60].OneofWrappers = []any{
 		(*Gate_Approval)(nil),
 		(*Gate_Check)(nil),
 	}
-	file_fanout_catalog_v1_catalog_proto_msgTypes[90].OneofWrappers = []any{}
+	file_fanout_catalog_v1_catalog_proto_msgTypes[91].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   103,
+			NumMessages:   104,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

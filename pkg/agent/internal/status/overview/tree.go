@@ -45,6 +45,7 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 		t.Groups, out.DisplayName = append(t.Groups, out), names[path]
 	}
 	o.addEstimates(t.GetGroups(), view.Groups)
+	o.addOpenProjects(t.GetGroups(), sites)
 	setWorst(t.GetGroups())
 	if top != "" {
 		o.Outages().RedirectMembers(t.GetGroups()...)

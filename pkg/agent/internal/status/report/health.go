@@ -72,7 +72,8 @@ type Health struct {
 	Expiring    Expiring
 	Changed     wait.Notifier // set when the site has something new to report
 
-	started atomic.Bool
+	started  atomic.Bool
+	projects atomic.Pointer[treev1.HarborProjects] // see WatchProjects
 
 	// Only Run uses the rest.
 	measured               time.Time
@@ -217,6 +218,8 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 		h.RegistryFailingSince = wording.Timestamp(state.Since)
 	}
 	h.Purges, h.Sending = r.Purger.Report(), r.Throttle.Sending()
+	h.Projects = r.projects.Load()
+	h.PullNeedsLogin = r.Config.Registry.Auth.Enabled() && !r.Config.Registry.Auth.AnonymousPull
 	r.Publisher.ReportWebhooks(h)
 	AddNames(h, r.Config)
 	for _, f := range r.Faults.All() {
