@@ -28,8 +28,10 @@ const (
 	// rejoinTime is how long after its start an agent may look for its group, before its registry is offered without one.
 	// It keeps a restart of all members, one after another, from losing the majority.
 	rejoinTime = 30 * time.Second
-	// compareEvery is the time between two comparisons with the other members.
+	// compareEvery is the time between two comparisons with the other members. During rejoinTime it is compareSoon,
+	// because the group may lose its leader at any moment, and then nothing can be compared.
 	compareEvery = 3 * time.Second
+	compareSoon  = 100 * time.Millisecond
 )
 
 // registryReadiness decides whether a load balancer should send clients to the embedded registry: /readyz?for=registry.
@@ -82,7 +84,7 @@ func (r *registryReadiness) check() error {
 func (a *Agent) awaitCatchUp(ctx context.Context) {
 	r := a.embedded.readiness
 	defer r.ahead.Store(nil)
-	for !r.caughtUp.Load() && wait.Sleep(ctx, compareEvery) {
+	for pause := compareSoon; !r.caughtUp.Load() && wait.Sleep(ctx, pause); {
 		ahead, known := a.compareWithMembers(ctx)
 		switch {
 		case !known:
@@ -94,6 +96,9 @@ func (a *Agent) awaitCatchUp(ctx context.Context) {
 				a.Logger.Warn("after a restart, the registry will be ready only with a majority of its group", "error", err)
 			}
 			r.caughtUp.Store(true)
+		}
+		if time.Since(r.started) > rejoinTime {
+			pause = compareEvery
 		}
 	}
 }
