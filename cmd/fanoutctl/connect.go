@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/internal/install/pod"
 	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -61,6 +62,12 @@ func (a *app) target() (target, error) {
 	}
 	if server == "" && known {
 		server, fromContext = ctx.Server, true
+	}
+	if own := pod.Find(a.env); own != nil && server == "" {
+		if !own.IsSite() {
+			return target{}, &advice.Problem{What: "this pod is not a site yet", Hint: "To see what it waits for, run kubectl logs " + own.Name}
+		}
+		server = "unix:" + dataSocket // also while the agent starts
 	}
 	if server == "" {
 		server = "unix:" + defaultSocket(runSocket, dataSocket)

@@ -6,12 +6,16 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"github.com/spf13/pflag"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/internal/install/pod"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // createFirstPod creates the first site of a fabric in a pod that waits for it. The chart's values describe the site, and
@@ -30,12 +34,12 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, own *pod.Pod, fl
 	if err != nil {
 		return err
 	}
-	if _, err := os.Lstat(own.ConfigFile()); err == nil {
+	if own.IsSite() {
 		return &advice.Problem{What: own.Name + " is a site already", Hint: "To check it, run: fanoutctl doctor"}
 	}
 	if !release.MayCreateFabric() {
 		return &advice.Problem{What: "the release of " + own.Name + " belongs to a fabric already",
-			Hint: "To let this pod join it, run at headquarters: fanoutctl token create --helm --group " + release.Group + " --site " + own.Name}
+			Hint: "To let this pod join it, run at headquarters: " + release.TokenCommand(own.Name)}
 	}
 	s.Name, s.Group, s.Dir = own.Name, release.Group, own.Dir
 	s.Host, s.RegistryHosts = own.Host(release), release.RegistryHosts
@@ -70,5 +74,24 @@ func (a *app) createFirstPod(ctx context.Context, s *firstSite, own *pod.Pod, fl
 		return err
 	}
 	// Nothing could copy the user's files out of the pod. The user gets a certificate with a token instead.
-	return os.RemoveAll(filepath.Join(s.Dir, "users"))
+	if err := os.RemoveAll(filepath.Join(s.Dir, "users")); err != nil {
+		return err
+	}
+	return a.awaitPod(ctx)
+}
+
+// awaitPod waits until the pod has noticed its new files, and its agent leads. The user's next command needs that.
+func (a *app) awaitPod(ctx context.Context) error {
+	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
+		for began := time.Now(); time.Since(began) < serviceTime; {
+			r, err := client.Call(ctx, c.Version, &adminv1.VersionRequest{Members: true, Confirm: true})
+			if err == nil && r.GetUnavailable() == "" {
+				return nil
+			}
+			if err := wait.For(ctx, serviceTime/100); err != nil {
+				return err
+			}
+		}
+		return &advice.Problem{What: "the files were written, but the agent has not started", Hint: "To see why, run kubectl logs for this pod."}
+	})
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/backup"
+	"github.com/fanout-io/fanout/internal/install/pod"
 	"github.com/fanout-io/fanout/internal/install/service"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -63,6 +64,12 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	if err != nil {
 		return &advice.Problem{What: "reading " + file + " in the backup: " + err.Error(), Hint: useAnotherBackup, Err: err}
 	}
+	own := pod.Find(a.env)
+	if own != nil {
+		if err := checkBackupOfPod(archive, own); err != nil {
+			return err
+		}
+	}
 	plan, err := planRestore(archive, dirs)
 	if err != nil {
 		return err
@@ -96,7 +103,31 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		}
 		doc.Written = append(doc.Written, f.Path)
 	}
-	return a.print(doc)
+	if own == nil {
+		return a.print(doc)
+	}
+	doc.Start = "" // the pod does that
+	if err := a.print(doc); err != nil {
+		return err
+	}
+	return a.awaitPod(ctx)
+}
+
+// checkBackupOfPod refuses a backup with which a pod would not start. Nobody could remove its files again.
+func checkBackupOfPod(archive *backup.Archive, own *pod.Pod) error {
+	release, err := own.Release()
+	if err != nil {
+		return err
+	}
+	cfg, err := config.Parse(archive.Config.Path, archive.Config.Data, os.LookupEnv)
+	if err != nil {
+		return &advice.Problem{What: err.Error(), Hint: useAnotherBackup, Err: err}
+	}
+	if cfg.Site != own.Name || cfg.Group != release.Group || archive.Config.Path != own.ConfigFile() {
+		return &advice.Problem{Hint: useAnotherBackup, What: fmt.Sprintf("the backup has %s of site %s in group %s, but this pod needs "+
+			"%s of site %s in group %s", archive.Config.Path, cfg.Site, cfg.Group, own.ConfigFile(), own.Name, release.Group)}
+	}
+	return nil
 }
 
 const useAnotherBackup = "Nothing was changed. Use another backup."

@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -24,18 +26,18 @@ var podName = regexp.MustCompile(`^([a-z](?:[a-z0-9-]{0,48}[a-z0-9])?)-(0|[1-9][
 // helmLine builds the helm command that gives a pod its token. With an image it installs a release, and otherwise it
 // changes the one that exists.
 type helmLine struct {
-	wanted                  bool
-	image, chart, namespace string
+	wanted                           bool
+	image, chart, release, namespace string
 
-	release  string
+	prefix   string // of the names of the pods
 	replicas int
-	newHosts bool // the user has named the hosts of the registry
 }
 
 func (h *helmLine) flags(f *pflag.FlagSet) {
 	f.BoolVar(&h.wanted, "helm", false, "print a helm command, for a site that is a pod such as sz-0")
 	f.StringVar(&h.image, "image", "", "with --helm: fanout's image, to install a new release (default: change the release that exists)")
 	f.StringVar(&h.chart, "chart", "deploy/helm/fanout", "with --helm: where helm finds the chart")
+	f.StringVar(&h.release, "release", "", "with --helm: name of the Helm release (default: that of the site, without its number)")
 	f.StringVar(&h.namespace, "namespace", "fanout", "with --helm: namespace of the release")
 }
 
@@ -45,15 +47,15 @@ func (h *helmLine) installs() bool { return h.image != "" }
 // check checks the flags.
 func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) error {
 	if !h.wanted {
-		if f.Changed("image") || f.Changed("chart") || f.Changed("namespace") {
-			return wrongUsage("--image, --chart and --namespace are only for --helm", "Add --helm.")
+		if slices.ContainsFunc([]string{"image", "chart", "release", "namespace"}, f.Changed) {
+			return wrongUsage("--image, --chart, --release and --namespace are only for --helm", "Add --helm.")
 		}
 		return nil
 	}
 	if req.GetUser() != "" {
 		return wrongUsage("--helm is only for sites", "Leave it out.")
 	}
-	release, number, ok := splitPodName(req.GetSite())
+	prefix, number, ok := splitPodName(req.GetSite())
 	if !ok {
 		return wrongUsage(fmt.Sprintf("--site %q is not the name of a pod", req.GetSite()),
 			"Write the name of the Helm release and the number of the pod, such as sz-0 for the first pod of the release sz.")
@@ -62,13 +64,13 @@ func (h *helmLine) check(f *pflag.FlagSet, req *adminv1.CreateTokenRequest) erro
 		return wrongUsage(fmt.Sprintf("a group can have at most %d pods", tree.MaxMembers), "Their numbers begin with 0.")
 	}
 	if h.installs() && number > 0 {
-		return wrongUsage("a new release begins with the pod "+release+"-0", "To add "+req.GetSite()+" to its release, leave out --image.")
+		return wrongUsage("a new release begins with the pod "+prefix+"-0", "To add "+req.GetSite()+" to its release, leave out --image.")
 	}
-	h.release, h.replicas, h.newHosts = release, number+1, len(req.GetRegistryHosts()) > 0
+	h.prefix, h.release, h.replicas = prefix, cmp.Or(h.release, prefix), number+1
 	return nil
 }
 
-func splitPodName(name string) (release string, number int, ok bool) {
+func splitPodName(name string) (prefix string, number int, ok bool) {
 	parts := podName.FindStringSubmatch(name)
 	if parts == nil {
 		return "", 0, false
@@ -92,28 +94,50 @@ func (h *helmLine) complete(ctx context.Context, c *client.Client, req *adminv1.
 		}
 	}
 	for _, m := range members {
-		release, number, _ := splitPodName(m.GetSite())
-		if release != h.release {
+		prefix, number, _ := splitPodName(m.GetSite())
+		if prefix != h.prefix {
 			return &advice.Problem{
 				What: fmt.Sprintf("%s has the member %s, which is not a pod of the release %s", req.GetGroup(), m.GetSite(), h.release),
 				Hint: "A group is one release. Correct --group or --site. If that member is gone, run: fanoutctl group forget " + req.GetGroup()}
 		}
 		h.replicas = max(h.replicas, number+1)
-		if len(req.RegistryHosts) == 0 && m.GetRegistryType() == "embedded" {
-			for _, url := range m.GetRegistryUrls() {
-				req.RegistryHosts = append(req.RegistryHosts, hosts.OfURL(url))
-			}
+	}
+	if len(req.RegistryHosts) == 0 {
+		if req.RegistryHosts, err = commonHosts(members); err != nil {
+			return err
 		}
 	}
 	switch {
 	case !h.installs() && len(members) == 0:
 		return &advice.Problem{What: req.GetGroup() + " has no pod yet",
-			Hint: "To install its release, name fanout's image with --image. If you have done that, wait until " + h.release + "-0 has joined."}
+			Hint: "To install its release, name fanout's image with --image. If you have done that, wait until " + h.prefix + "-0 has joined."}
 	case h.installs() && h.replicas > 1:
 		return &advice.Problem{What: req.GetGroup() + " has several pods already",
 			Hint: "To give one of them a token, leave out --image. If their cluster is gone, run: fanoutctl group forget " + req.GetGroup()}
 	}
 	return nil
+}
+
+// commonHosts returns the hosts that all embedded registries of a group have. Those of Kubernetes' services don't count,
+// since no node can resolve them.
+func commonHosts(members []*adminv1.TreeMember) (common []string, err error) {
+	for _, m := range members {
+		if m.GetRegistryType() != "embedded" {
+			continue
+		}
+		var own []string
+		for _, url := range m.GetRegistryUrls() {
+			if host := hosts.OfURL(url); !strings.HasSuffix(host, ".svc") {
+				own = append(own, host)
+			}
+		}
+		if len(own) == 0 || common != nil && !slices.Equal(common, own) {
+			return nil, wrongUsage("--registry-host is missing, and the pods of the group don't all have the same hosts",
+				"Name the hosts under which the nodes pull.")
+		}
+		common = own
+	}
+	return common, nil
 }
 
 // command returns the line for a token that headquarters has stored.
@@ -124,12 +148,12 @@ func (h *helmLine) command(r *adminv1.CreateTokenResponse, token join.Token) str
 	var stringValues []string // a token can look like a number
 	if h.installs() {
 		words = []string{"helm", "install", h.release, h.chart, "-n", h.namespace, "--create-namespace"}
-		stringValues = append(stringValues, "image="+h.image, "fullnameOverride="+h.release, "group="+t.GetGroup())
+		stringValues = append(stringValues, "image="+h.image, "fullnameOverride="+h.prefix, "group="+t.GetGroup())
 		if len(t.GetRegistryHosts()) > 0 {
 			stringValues = append(stringValues, "registry.type=embedded")
 		}
 	}
-	if len(t.GetRegistryHosts()) > 0 && (h.newHosts || h.installs()) {
+	if len(t.GetRegistryHosts()) > 0 {
 		stringValues = append(stringValues, "expose.hosts="+list(t.GetRegistryHosts()))
 	}
 	var sums []string

@@ -27,12 +27,16 @@ func TestToken_Helm(t *testing.T) {
 		{flags: "--site sz-0 --image fanout:1", line: install +
 			"image=fanout:1,fullnameOverride=sz,group=hq/sz," + asks + "join.tokens.sz-0=TOKEN'"},
 		{members: "sz-0", flags: "--site sz-1", hosts: "old.example.com",
-			line: upgrade + "replicas=2 --set-string '" + asks + "join.tokens.sz-1=TOKEN'"},
+			line: upgrade + "replicas=2 --set-string 'expose.hosts={old.example.com}," + asks + "join.tokens.sz-1=TOKEN'"},
 		{members: "sz-0 sz-1 sz-2", flags: "--site sz-0", hosts: "old.example.com",
-			line: upgrade + "replicas=3 --set-string '" + asks + "join.tokens.sz-0=TOKEN'"},
+			line: upgrade + "replicas=3 --set-string 'expose.hosts={old.example.com}," + asks + "join.tokens.sz-0=TOKEN'"},
 		{members: "sz-0", flags: "--site sz-0 --registry-host new.example.com", hosts: "new.example.com",
 			line: upgrade + "replicas=1 --set-string 'expose.hosts={new.example.com}," + asks + "join.tokens.sz-0=TOKEN'"},
+		{members: "old-fanout-0", flags: "--site old-fanout-0 --release old --registry-host new.example.com", hosts: "new.example.com",
+			line: strings.Replace(upgrade, " sz ", " old ", 1) + "replicas=1 --set-string 'expose.hosts={new.example.com}," + asks +
+				"join.tokens.old-fanout-0=TOKEN'"},
 
+		{members: "old-fanout-0", flags: "--site old-fanout-0", refusal: "--registry-host is missing"},
 		{flags: "--site sz-a --image fanout:1", refusal: "such as sz-0"},
 		{flags: "--site sz-1 --image fanout:1", refusal: "begins with the pod sz-0"},
 		{flags: "--site sz-0", refusal: "--image"},
@@ -41,8 +45,11 @@ func TestToken_Helm(t *testing.T) {
 	} {
 		group := &adminv1.TreeGroup{Group: "hq/sz"}
 		for _, site := range strings.Fields(tt.members) {
-			group.Members = append(group.Members, &adminv1.TreeMember{Site: site, RegistryType: "embedded",
-				RegistryUrls: []string{"https://old.example.com:30500"}})
+			url := "https://old.example.com:30500"
+			if strings.HasPrefix(site, "old-fanout-") {
+				url = "http://" + site + ".old-fanout-members.fanout.svc:5000"
+			}
+			group.Members = append(group.Members, &adminv1.TreeMember{Site: site, RegistryType: "embedded", RegistryUrls: []string{url}})
 		}
 		var asked *adminv1.CreateTokenRequest
 		server := onSocket(t, &fake{

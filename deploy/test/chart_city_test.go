@@ -1,6 +1,7 @@
 package deploy_test
 
 import (
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -113,7 +114,7 @@ func TestChart_OlderRelease(t *testing.T) {
 		c := cluster{replicas: 1, size: "40Gi"}
 		want := only[*appsv1.StatefulSet](t, mustRender(t, c, values))
 		c.unknownValues = []string{"join", "trust", "expose"}
-		if got := only[*appsv1.StatefulSet](t, mustRender(t, c, values)); got.String() != want.String() {
+		if got := only[*appsv1.StatefulSet](t, mustRender(t, c, values)); !reflect.DeepEqual(got, want) {
 			t.Errorf("got %v\nwant %v", got, want)
 		}
 	}

@@ -40,6 +40,7 @@ func TestCity(t *testing.T) {
 		{"empty a pod", c.emptyPod},
 		{"stop an update that breaks a member", c.breakUpdate},
 		{"lose two pods", c.loseMajority},
+		{"create the group again", c.createAgain},
 	} {
 		t.Log(step.name)
 		step.run()
@@ -260,4 +261,16 @@ func (c *city) loseMajority() {
 	c.Node.Must("kubectl -n fanout scale --replicas 1 statefulset/sz")
 	c.awaitServing("sz-0")
 	c.runPod("alone", "hq.example.com:5000/team/app:1", c.app)
+}
+
+// createAgain deletes the volume of a lost pod, and keeps those of the others, whose raft logs are of the old group.
+func (c *city) createAgain() {
+	c.Node.Must("helm uninstall sz -n fanout --wait; kubectl -n fanout delete pvc data-sz-2")
+	c.await(c.Headquarters, "headquarters forgets the group", "fanoutctl group forget hq/shenzhen --yes")
+	c.giveToken("--site sz-0 --registry-host sz.example.com --image hq.example.com:5000/infra/fanout:2")
+	c.awaitPods("sz")
+	c.awaitSynced(2)
+	c.Node.Must("kubectl -n fanout logs sz-0 | grep 'keeps its images'")
+	c.grow()
+	c.publish("team/app:4", c.variant(c.Pause), "")
 }

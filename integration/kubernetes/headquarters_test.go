@@ -34,6 +34,7 @@ func TestHeadquarters(t *testing.T) {
 	awaitWaiting()
 	var created struct{ Password string }
 	c.must(json.Unmarshal([]byte(c.Node.Must(inPod+"init --user alice -o json")), &created))
+	asAlice := c.Node.Must(inPod + "token create --user alice")
 	c.awaitPods("hq")
 	if _, err := c.Node.Shell(nil, inPod+"init"); err == nil {
 		t.Error("init works twice")
@@ -42,7 +43,7 @@ func TestHeadquarters(t *testing.T) {
 	t.Log("let a person and a province join")
 	address := c.Node.Must("kubectl -n fanout get pod hq-0 -o 'jsonpath={.status.podIP}'")
 	c.AddName("hq-0.hq-members.fanout.svc", address) // as external.domain would
-	c.Node.Must(c.Node.Must(inPod + "token create --user alice"))
+	c.Node.Must(asAlice)
 	c.Node.Must("fanoutctl get access -o yaml | grep alice")
 	line := c.Node.Must("fanoutctl token create --helm --group hq/gd --site gd-0 --registry-host gd.example.com --image kube.test/fanout:1")
 	c.Node.Must(strings.TrimSpace(line) + " --set expose.type=HostPort,expose.port=443")
@@ -72,11 +73,14 @@ func TestHeadquarters(t *testing.T) {
 
 	t.Log("lose headquarters, and restore it")
 	c.Node.Must(inPod + "backup - >~/headquarters.tar")
+	c.Node.Must("kubectl -n fanout exec hq-1 -- fanoutctl backup - >~/other.tar")
 	c.Node.Must("helm uninstall hq -n fanout --wait; kubectl -n fanout delete pvc data-hq-0 data-hq-1")
 	c.Node.Must(install)
 	awaitWaiting()
+	if _, err := c.Node.Shell(nil, inPod+"restore - <~/other.tar"); err == nil {
+		t.Fatal("the pod has taken the backup of another one")
+	}
 	c.Node.Must(inPod + "restore - <~/headquarters.tar")
-	c.Await("the agent runs", inPod+"member list")
 	c.Node.Must(inPod + "catalog restore - <~/headquarters.tar")
 	c.Await("all sites are synced", inPod+"tree | grep '2 sites: 2 synced'")
 	deliver("team/app:2")

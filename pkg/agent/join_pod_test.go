@@ -23,7 +23,7 @@ func TestJoin_Pod(t *testing.T) { inWorld(t, testJoinPod) }
 func testJoinPod(t *testing.T) {
 	f := newIssuing(t, time.Hour)
 	var log lockedBuffer
-	j := &pod.Joiner{Pod: &pod.Pod{Name: "sz-0", Dir: t.TempDir(), ChartDir: t.TempDir()}, Dial: dialer(t),
+	j := &pod.Joiner{Pod: &pod.Pod{Name: "sz-0", Dir: t.TempDir(), DataDir: t.TempDir(), ChartDir: t.TempDir()}, Dial: dialer(t),
 		Logger: slog.New(slog.NewTextHandler(&log, nil))}
 	release := pod.Release{Group: "hq/sz", Domain: "sz-members.fanout.svc", RegistryHosts: []string{"sz.example.com"}}
 	upgrade := func(e *enroll.Enrollment) {

@@ -95,7 +95,7 @@ type FirstPod struct {
 
 // Text returns the next steps.
 func (d FirstPod) Text(Style) string {
-	text := "Created site " + d.Site + " of " + d.Group + ", with " + d.User + " as administrator. Its agent starts now.\n\n"
+	text := "Created site " + d.Site + " of " + d.Group + ", with " + d.User + " as administrator.\n\n"
 	if d.Password != "" {
 		text += "Keep this password. " + d.User + " needs it to push, and it is not shown again:\n\n  " + d.Password + "\n\n"
 	}

@@ -33,7 +33,10 @@ func (r RestoredFiles) Text(Style) string {
 	for _, change := range r.Changes {
 		b.WriteString(Clean(change) + "\n")
 	}
-	b.WriteString("\nLet nobody push until the catalog is restored. Start the agent, unless its pod does that:\n  " + Clean(r.Start) +
-		"\nThen restore the catalog from the same backup:\n  " + Clean(r.Next) + "\n")
+	b.WriteString("\nLet nobody push until the catalog is restored.")
+	if r.Start != "" { // a pod starts it by itself
+		b.WriteString(" Start the agent:\n  " + Clean(r.Start))
+	}
+	b.WriteString("\nThen restore the catalog from the same backup:\n  " + Clean(r.Next) + "\n")
 	return b.String()
 }

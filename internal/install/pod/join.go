@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -12,8 +11,10 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/join"
+	"github.com/fanout-io/fanout/pkg/tree"
 )
 
 const (
@@ -40,7 +41,7 @@ func (j *Joiner) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if j.isSite() {
+	if j.IsSite() {
 		j.joinAgain(ctx, release)
 		return ctx.Err()
 	}
@@ -49,7 +50,7 @@ func (j *Joiner) Run(ctx context.Context) error {
 		retryAt    time.Time
 		lastLogged string
 	)
-	for !j.isSite() {
+	for !j.IsSite() {
 		if !reflect.DeepEqual(release, tried) || time.Now().After(retryAt) {
 			err := j.join(ctx, release)
 			if err == nil {
@@ -74,13 +75,7 @@ func (j *Joiner) Run(ctx context.Context) error {
 	return nil
 }
 
-// isSite reports whether the volume has the site's files. If that can't be seen, Load reports why.
-func (j *Joiner) isSite() bool {
-	_, err := os.Stat(j.ConfigFile())
-	return !errors.Is(err, fs.ErrNotExist)
-}
-
-var errNoToken = errors.New("its volume is empty, and the release has no token for it")
+var errNoToken = errors.New("it has no certificate, and the release has no token for it")
 
 // join makes one attempt to join with the pod's token.
 func (j *Joiner) join(ctx context.Context, r *Release) error {
@@ -100,8 +95,27 @@ func (j *Joiner) join(ctx context.Context, r *Release) error {
 		return err
 	}
 	j.Logger.Info("this pod has joined", "site", j.Name, "group", r.Group)
+	if err := j.dropOldLog(r); err != nil {
+		return err
+	}
 	j.markTokenUsed(r)
 	return nil
+}
+
+// dropOldLog lets a pod that has joined start as a new member, if its raft log has other members. They may be those of a
+// group that has lost its majority and was created again, and the pod would wait for them for ever. If the group is still
+// the same, it has admitted the pod while that was down, so the others are a majority. The registry keeps its images.
+//
+// Headquarters is never created again by tokens, so its logs stay.
+func (j *Joiner) dropOldLog(r *Release) error {
+	members, err := tree.MembersIn(j.DataDir)
+	if err != nil || len(members) < 2 || grouppath.Parent(r.Group) == "" {
+		return nil // the agent repairs a log that can't be read
+	}
+	j.Logger.Info("this pod starts with an empty raft log, and keeps its images")
+	// The log goes last, so that a start after a crash gets here again.
+	return errors.Join(os.RemoveAll(filepath.Join(j.Dir, "peers-"+j.Name+".json")),
+		os.RemoveAll(filepath.Join(j.DataDir, "store")), os.RemoveAll(filepath.Join(j.DataDir, "raft")))
 }
 
 // joinAgain gives a site a new certificate if the release has a new token for it. That is how a site returns after a
@@ -134,11 +148,11 @@ func (j *Joiner) tokenID(r *Release) string { return join.TokenID(join.Token(r.T
 func (j *Joiner) advice(r *Release, err error) string {
 	switch {
 	case errors.Is(err, join.ErrNoAnswer):
-		return "check that the pod reaches the addresses in the value join.addresses; it tries again by itself"
+		return "the pod must reach an address in the value join.addresses, and most of the group's pods must run; if they " +
+			"have lost their volumes, see 'A group that has lost most of its volumes' in docs/kubernetes.md"
 	case r.MayCreateFabric():
-		return fmt.Sprintf("for a new fabric, run 'kubectl exec %s -- fanoutctl init'; for one that has lost its "+
-			"headquarters, restore the backup as docs/backup.md says", j.Name)
+		return fmt.Sprintf("for a new fabric, run 'kubectl -n %s exec %s -- fanoutctl init'; for one that has lost its "+
+			"headquarters, restore the backup as docs/backup.md says", r.Namespace, j.Name)
 	}
-	return fmt.Sprintf("at headquarters, run 'fanoutctl token create --helm --group %s --site %s', and then here the "+
-		"line that it prints", r.Group, j.Name)
+	return "at headquarters, run '" + r.TokenCommand(j.Name) + "', and then here the line that it prints"
 }

@@ -9,8 +9,12 @@
 package pod
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"path/filepath"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 
@@ -35,6 +39,8 @@ type Pod struct {
 	Name string
 	// Dir is on the pod's volume, and has the site's own files.
 	Dir string
+	// DataDir is the volume itself.
+	DataDir string
 	// ChartDir has the files of the chart. Kubernetes updates them while the pod runs.
 	ChartDir string
 }
@@ -44,12 +50,14 @@ func Find(getenv func(string) string) *Pod {
 	if getenv(chartDirVariable) == "" {
 		return nil
 	}
-	return &Pod{Name: getenv(nameVariable), Dir: service.ConfigDir, ChartDir: getenv(chartDirVariable)}
+	return &Pod{Name: getenv(nameVariable), Dir: service.ConfigDir, DataDir: service.DataDir, ChartDir: getenv(chartDirVariable)}
 }
 
 // Release is what the pods of a Helm release need to become sites.
 type Release struct {
-	Group string `yaml:"group"`
+	Name      string `yaml:"name"`
+	Namespace string `yaml:"namespace"`
+	Group     string `yaml:"group"`
 	// Domain is the DNS domain in which each pod has its name.
 	Domain        string   `yaml:"domain"`
 	RegistryHosts []string `yaml:"registryHosts"`
@@ -62,6 +70,21 @@ type Release struct {
 // MayCreateFabric reports whether the release is a headquarters that no pod has joined, so that init may run in it.
 func (r *Release) MayCreateFabric() bool {
 	return grouppath.Parent(r.Group) == "" && len(r.Addresses) == 0
+}
+
+// TokenCommand returns the command that creates a token for a pod of the release.
+func (r *Release) TokenCommand(pod string) string {
+	command := fmt.Sprintf("fanoutctl token create --helm --group %s --site %s --release %s --namespace %s", r.Group, pod, r.Name, r.Namespace)
+	if len(r.RegistryHosts) > 0 {
+		command += " --registry-host " + strings.Join(r.RegistryHosts, ",")
+	}
+	return command
+}
+
+// IsSite reports whether the volume has the site's files. If that can't be seen, Load reports why.
+func (p *Pod) IsSite() bool {
+	_, err := os.Stat(p.ConfigFile())
+	return !errors.Is(err, fs.ErrNotExist)
 }
 
 // Release reads what the chart says now.

@@ -89,7 +89,7 @@ values has none of them.
   {{- $_ := set $registry "listen" (printf "0.0.0.0:%d" (int $expose.port)) -}}
   {{- if $expose.hosts -}}{{- $_ := set $registry "auth" (dict "anonymousPull" true) -}}{{- end -}}
 {{- else if ne .Values.registry.type "none" -}}
-  {{- $_ := set $registry "url" (required "set registry.url to the address that users log in to, such as https://harbor.example.com" .Values.registry.url) -}}
+  {{- $_ := set $registry "url" (required "set registry.url to the address that users log in to, such as https://harbor.example.com; to keep the values of an installed release, add --reuse-values" .Values.registry.url) -}}
   {{- if gt (int .Values.replicas) 1 -}}{{- $_ := set $registry "shared" $name -}}{{- end -}}
   {{- if .Values.registry.secret -}}
     {{- $_ := set $registry "username" "${REGISTRY_USERNAME}" -}}

@@ -47,6 +47,11 @@
   {{- if and $expose.ip (has $expose.type (list "NodePort" "HostPort")) -}}
     {{- fail "expose.ip is only for the types LoadBalancer and ClusterIP: remove it" -}}
   {{- end -}}
+  {{- $service := printf "%s-registry" (include "fanout.name" .) -}}
+  {{- $address := dig "spec" "clusterIP" "" (lookup "v1" "Service" .Release.Namespace $service) -}}
+  {{- if and (eq $expose.type "ClusterIP") $expose.ip $address (ne $expose.ip $address) -}}
+    {{- fail (printf "Kubernetes can't change the address of a service: first run \"kubectl -n %s delete service %s\"" .Release.Namespace $service) -}}
+  {{- end -}}
   {{- if and (include "fanout.servesOwnImage" .) (eq .Values.imagePullPolicy "Always") -}}
     {{- fail "with imagePullPolicy Always, the only pod could not start again once its node pulls through it: use IfNotPresent" -}}
   {{- end -}}

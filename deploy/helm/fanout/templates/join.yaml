@@ -8,6 +8,8 @@ metadata:
   labels: {{- include "fanout.labels" . | nindent 4 }}
 data:
   {{- $release := dict
+    "name" .Release.Name
+    "namespace" .Release.Namespace
     "group" .Values.group
     "domain" (include "fanout.domain" .)
     "registryHosts" (include "fanout.expose" . | fromYaml).hosts
