@@ -84,6 +84,25 @@ func testJoinPod(t *testing.T) {
 	logs("keeps its certificate")
 }
 
+// TestJoin_NewMember: a pod drops its raft log if it is a new member, so a member with a vote must never be called one.
+func TestJoin_NewMember(t *testing.T) { inWorld(t, testJoinNewMember) }
+
+func testJoinNewMember(t *testing.T) {
+	f := newIssuing(t, time.Hour)
+	f.join("hq/sz", "sz-0")
+	f.join("hq/sz", "sz-1")
+	time.Sleep(time.Minute) // headquarters learns the members
+	for _, tt := range []struct {
+		group, site string
+		want        bool
+	}{{"hq/sz", "sz-1", false}, {"hq/sz", "sz-2", true}, {"hq/sz", "sz-2", true}, {"hq/gz", "gz-0", true}, {"hq", "hq-a", false}} {
+		e := f.token(tt.group, tt.site, time.Hour)
+		if _, err := e.Enroll(t.Context()); err != nil || e.NewMember != tt.want {
+			t.Errorf("%s is a new member: %v, %v", tt.site, e.NewMember, err)
+		}
+	}
+}
+
 // TestRegistryHosts_Shared: the members of a group share a host only if that is asked for, and other groups never do.
 func TestRegistryHosts_Shared(t *testing.T) { inWorld(t, testRegistryHostsShared) }
 

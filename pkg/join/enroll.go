@@ -47,6 +47,8 @@ type Enrollment struct {
 	Found func(string)
 	// Again lets a site join although it has a configuration. The file is replaced, and the site keeps its key.
 	Again bool
+	// NewMember is set by Enroll if the group is known not to count on a raft log of this site.
+	NewMember bool
 }
 
 // ParseFlags sets Token and Authorities from the line that 'fanoutctl token create' printed.
@@ -219,7 +221,7 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 		}
 	}
 	s.TrustDomain, s.Members, s.Settings = cert.trustDomain, res.GetMembers(), res.GetSettings()
-	s.Checks = res.GetRolloutChecks()
+	s.Checks, e.NewMember = res.GetRolloutChecks(), res.GetNewMember()
 	if s.Group == grouppath.Headquarters(s.Group) {
 		s.Authority = filepath.Join(s.Dir, AuthorityDir) // the agent gets it from another member
 		s.Lifetime = res.GetCertificateLifetime().AsDuration()

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
-	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/join"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -95,22 +94,21 @@ func (j *Joiner) join(ctx context.Context, r *Release) error {
 		return err
 	}
 	j.Logger.Info("this pod has joined", "site", j.Name, "group", r.Group)
-	if err := j.dropOldLog(r); err != nil {
-		return err
+	if e.NewMember {
+		if err := j.dropOldLog(); err != nil {
+			return err
+		}
 	}
 	j.markTokenUsed(r)
 	return nil
 }
 
-// dropOldLog lets a pod that has joined start as a new member, if its raft log has other members. They may be those of a
-// group that has lost its majority and was created again, and the pod would wait for them for ever. If the group is still
-// the same, it has admitted the pod while that was down, so the others are a majority. The registry keeps its images.
-//
-// Headquarters is never created again by tokens, so its logs stay.
-func (j *Joiner) dropOldLog(r *Release) error {
+// dropOldLog removes the raft log of a pod that its group takes as a new member. Such a log is from a group that was created
+// again, or from which the pod was removed, and the pod would wait for those members for ever. The registry keeps its images.
+func (j *Joiner) dropOldLog() error {
 	members, err := tree.MembersIn(j.DataDir)
-	if err != nil || len(members) < 2 || grouppath.Parent(r.Group) == "" {
-		return nil // the agent repairs a log that can't be read
+	if err != nil || len(members) < 2 {
+		return nil // the agent repairs a log that can't be read, and a group of one continues with its own
 	}
 	j.Logger.Info("this pod starts with an empty raft log, and keeps its images")
 	// The log goes last, so that a start after a crash gets here again.
@@ -129,7 +127,8 @@ func (j *Joiner) joinAgain(ctx context.Context, r *Release) {
 	if err == nil {
 		return
 	}
-	j.Logger.Warn("the pod's new token was not used, so the site keeps its certificate", "reason", err)
+	j.Logger.Warn("the pod's new token was not used, so the site keeps its certificate", "reason", err,
+		"to_do", j.advice(r, err)+"; then delete this pod")
 	if !errors.Is(err, join.ErrNoAnswer) {
 		j.markTokenUsed(r)
 	}

@@ -219,7 +219,10 @@ type JoinResponse struct {
 	CertificateLifetime *durationpb.Duration `protobuf:"bytes,21,opt,name=certificate_lifetime,json=certificateLifetime,proto3" json:"certificate_lifetime,omitempty"`
 	// htpasswd is the file registry.auth.htpasswd of the member that admits the site, encrypted like trust_key. Only
 	// members of headquarters whose token has a host for the registry get it. Empty: there is none.
-	Htpasswd      []byte `protobuf:"bytes,30,opt,name=htpasswd,proto3" json:"htpasswd,omitempty"`
+	Htpasswd []byte `protobuf:"bytes,30,opt,name=htpasswd,proto3" json:"htpasswd,omitempty"`
+	// new_member means that the site's group does not count on a raft log of the site, or that the site creates the group.
+	// An older agent leaves it unset.
+	NewMember     bool `protobuf:"varint,40,opt,name=new_member,json=newMember,proto3" json:"new_member,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -329,6 +332,13 @@ func (x *JoinResponse) GetHtpasswd() []byte {
 		return x.Htpasswd
 	}
 	return nil
+}
+
+func (x *JoinResponse) GetNewMember() bool {
+	if x != nil {
+		return x.NewMember
+	}
+	return false
 }
 
 // RolloutChecks has the addresses that the checks of rollouts may ask.
@@ -651,7 +661,7 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x18\n" +
 	"\arequest\x18\x03 \x01(\fR\arequest\x12!\n" +
 	"\fraft_address\x18\x04 \x01(\tR\vraftAddress\x12\x12\n" +
-	"\x04user\x18\x05 \x01(\tR\x04user\"\xb4\x04\n" +
+	"\x04user\x18\x05 \x01(\tR\x04user\"\xd3\x04\n" +
 	"\fJoinResponse\x12\x14\n" +
 	"\x05chain\x18\x01 \x03(\fR\x05chain\x12 \n" +
 	"\vauthorities\x18\x02 \x03(\fR\vauthorities\x12\x18\n" +
@@ -664,7 +674,9 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\ttrust_key\x18\b \x01(\fR\btrustKey\x12D\n" +
 	"\x0erollout_checks\x18\x14 \x01(\v2\x1d.fanout.join.v1.RolloutChecksR\rrolloutChecks\x12L\n" +
 	"\x14certificate_lifetime\x18\x15 \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\x12\x1a\n" +
-	"\bhtpasswd\x18\x1e \x01(\fR\bhtpasswd\x1a:\n" +
+	"\bhtpasswd\x18\x1e \x01(\fR\bhtpasswd\x12\x1d\n" +
+	"\n" +
+	"new_member\x18( \x01(\bR\tnewMember\x1a:\n" +
 	"\fMembersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +

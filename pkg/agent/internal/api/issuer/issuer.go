@@ -135,7 +135,7 @@ func (i *Service) admitSite(
 	ctx, cancel := byItself(ctx)
 	defer cancel()
 	ctx = guard.For(ctx, token.GetCreatedBy())
-	res := &joinv1.JoinResponse{Members: map[string]string{app.GetSite(): app.GetRaftAddress()}}
+	res := &joinv1.JoinResponse{Members: map[string]string{app.GetSite(): app.GetRaftAddress()}, NewMember: true}
 	if app.GetGroup() != i.Config.Group {
 		res.Parents = i.AddressesAbove(ctx, i.Groups, app.GetGroup())
 	}
@@ -145,7 +145,7 @@ func (i *Service) admitSite(
 		if err != nil {
 			return nil, status.Errorf(status.Code(err), "adding the site to %s: %s", app.GetGroup(), wording.Of(err))
 		}
-		res.Settings = got.GetSettings()
+		res.Settings, res.NewMember = got.GetSettings(), got.GetMember().GetRole() == ""
 		for _, m := range got.GetMembers() {
 			if m.GetSite() != app.GetSite() {
 				res.Members[m.GetSite()] = m.GetRaftAddress()
