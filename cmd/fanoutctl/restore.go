@@ -79,6 +79,9 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		Start: "fanoutd --config " + phrase.ShellQuote(file),
 		Next:  "fanoutctl catalog restore " + phrase.ShellQuote(name),
 	}
+	if name == "-" {
+		doc.Next += " < FILE"
+	}
 	var dataDirs []string
 	if cfg, err := config.Parse(file, archive.Config.Data, os.LookupEnv); err != nil {
 		fmt.Fprintln(a.stderr, "Warning: correct this before you start the agent: "+screen.Clean(err.Error()))
