@@ -229,7 +229,7 @@ func (a *Agent) buildReports() error {
 		Identity: a.Identity, Node: a.member, Fetcher: a.sites.Fetcher, Publisher: a.publisher, Desired: a.desired,
 		Refs: a.refs, Checks: a.Checks, Existing: &a.history.Existing, Explainer: a.explainer, Changed: a.report,
 		Sweeper: a.sweeper, Faults: a.faults, Issuer: a.issuer, Purger: a.purger, Throttle: a.throttle,
-		Expiring: report.Expiring{Certificates: certificates, Harbor: a.webhooks.Harbor},
+		Expiring: report.Expiring{Certificates: certificates, Harbor: a.webhooks.Harbor}, Logger: a.Logger,
 	}
 	measures := &report.Measures{
 		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Refs: a.refs,

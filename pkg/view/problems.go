@@ -78,6 +78,9 @@ const (
 	causeNoParent     = "no-parent"
 )
 
+// causePrivateOpen is the one problem that is about its Affected groups alone.
+const causePrivateOpen = "private-open"
+
 // ProblemsOf lists what needs attention. All arguments but the tree may be empty.
 func ProblemsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletions) []Problem {
 	l := problemList{all: []Problem{}, index: map[string]int{}, causes: map[string]bool{}}
@@ -126,9 +129,9 @@ func (l *problemList) addOpenProjects(t Tree) {
 	}
 	slices.Sort(projects)
 	named := phrase.List(slices.Compact(projects), maxNamedProjects)
-	p := Problem{Cause: "private-open", Severity: SeverityAdvice, Affected: groups, Args: map[string]string{"projects": named},
-		Summary: "some sites serve private projects without a login: " + named}
-	p.setFix(sentence.New("fix-private-open", "make them private in the Harbor of those sites, or require a login at their "+
+	p := Problem{Cause: causePrivateOpen, Severity: SeverityAdvice, Affected: groups, Args: map[string]string{"projects": named},
+		Summary: "private projects can be pulled without a login: " + named}
+	p.setFix(sentence.New("fix-private-open", "make them private in the sites' Harbor, or require a login at their "+
 		"embedded registries; if this is meant, set pull: {private: open} in a Group document"))
 	l.add(p)
 }

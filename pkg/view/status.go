@@ -166,6 +166,11 @@ func (d Status) item(alike []Problem) statusItem {
 		}
 		return item
 	}
+	if first.Cause == causePrivateOpen {
+		item.About, item.Summary = first.Affected, first.Summary+"; "+first.Fix
+		item.Command = d.command("tree") + " -o yaml"
+		return item
+	}
 	var affected []string
 	for _, p := range alike {
 		item.About = append(item.About, cmp.Or(p.Subject.name(), "all users"))

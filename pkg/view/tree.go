@@ -39,6 +39,10 @@ func (p Picture) todos() *todos {
 		switch {
 		case x.State != "":
 			out.add(x.Subject.name(), x.Fix)
+		case x.Cause == causePrivateOpen:
+			for _, group := range x.Affected {
+				out.add(group, x.Summary+"; "+x.Fix)
+			}
 		case x.Subject.Site == "" && x.Fix != "": // no row shows it
 			out.add(x.Subject.name(), x.Summary+"; "+x.Fix)
 		case x.Severity != SeverityDecision: // decisions have paragraphs of their own

@@ -150,7 +150,7 @@ var samples = map[string]sample{
 		m.ExistingImages, m.ExistingSince = 3, timestamppb.Now()
 	}},
 	"access-open": {"access apply", "角色", "", func(f *Facts, _ *adminv1.TreeMember) { f.Tree.AccessOpenSince = timestamppb.Now() }},
-	"private-open": {"payroll", "私有项目", "", func(f *Facts, _ *adminv1.TreeMember) {
+	"private-open": {"payroll", "私有项目", "hq: private projects", func(f *Facts, _ *adminv1.TreeMember) {
 		f.Tree.Groups[0].OpenProjects = []string{"payroll"}
 	}},
 	"no-parent": {"not attached", "上级", "not attached", func(f *Facts, _ *adminv1.TreeMember) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -88,12 +89,18 @@ func byCause(problems []view.Problem, group string) (lists [][]view.Problem) {
 	return lists
 }
 
+// maxNamedGroups bounds the groups that a check names.
+const maxNamedGroups = 5
+
 // problemCheck returns one warning for problems with the same cause. It describes the first of them.
 func problemCheck(name string, list []view.Problem, group string) Check {
 	p, subject := list[0], list[0].Subject
 	c := Warn(name, cmp.Or(p.Summary, p.State), problemFix(p))
 	if other := cmp.Or(subject.Ref, subject.Rollout, subject.Site, subject.Group); other != "" && subject.Group != group {
 		c.Detail = other + ": " + c.Detail
+	}
+	if subject == (view.Subject{}) && len(p.Affected) > 0 {
+		c.Detail = phrase.List(p.Affected, maxNamedGroups) + ": " + c.Detail
 	}
 	if len(list) > 1 {
 		c.Detail += fmt.Sprintf("; fanoutctl status lists %d more", len(list)-1)

@@ -79,6 +79,9 @@ func hasImage(snap *catalog.Snapshot, repo string) bool {
 
 // servesWithoutLogin reports whether a site of a group is known to let everybody in its network pull a repository.
 func servesWithoutLogin(h *treev1.SiteHealth, g *adminv1.TreeGroup, repo string) bool {
+	if h.GetVersion() == "" {
+		return false // the site has been away since this leader was elected, so only its name and type are known
+	}
 	if h.GetRegistryType() == "embedded" {
 		servesNetwork := slices.ContainsFunc(g.GetMembers(), func(m *adminv1.TreeMember) bool {
 			return m.GetSite() == h.GetSite() && len(m.GetRegistryUrls()) > 0

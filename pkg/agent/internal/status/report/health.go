@@ -5,6 +5,7 @@ package report
 import (
 	"context"
 	"crypto/x509"
+	"log/slog"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -70,6 +71,7 @@ type Health struct {
 	Issuer      *issuer.Service
 	Explainer   *causes.Explainer
 	Expiring    Expiring
+	Logger      *slog.Logger
 	Changed     wait.Notifier // set when the site has something new to report
 
 	started  atomic.Bool

@@ -21,6 +21,7 @@ func (r *Health) WatchProjects(ctx context.Context) {
 	if client == nil || err != nil {
 		return // the registry is no Harbor, or its checks report the error
 	}
+	failed := false
 	for pause := time.Second; wait.Sleep(ctx, pause); {
 		// Harbor answers a wrong login with the public projects alone, so the login must be known to work.
 		if state := r.Checks.State(); state.Err != nil || !state.Swept() {
@@ -28,10 +29,17 @@ func (r *Health) WatchProjects(ctx context.Context) {
 			continue
 		}
 		pause = projectsInterval
-		if projects, err := r.listProjects(ctx, client); err == nil { // otherwise the last answer stays
-			r.projects.Store(projects)
-			r.Changed.Set()
+		projects, err := r.listProjects(ctx, client)
+		if err != nil { // the last answer stays
+			if !failed && ctx.Err() == nil {
+				r.Logger.Warn("Harbor does not list its projects, so private ones that are open may go unnoticed", "error", err)
+			}
+			failed = true
+			continue
 		}
+		failed = false
+		r.projects.Store(projects)
+		r.Changed.Set()
 	}
 }
 
