@@ -48,14 +48,22 @@ func inWorld(t *testing.T, test func(*testing.T)) {
 	t.Parallel()
 	cores <- struct{}{}
 	defer func() { <-cores }()
-	inWorldAlone(t, test)
+	runInWorld(t, test)
 }
 
 // cores limits the worlds that run at a time. They never wait in real time, so more would only take more memory.
 var cores = make(chan struct{}, runtime.GOMAXPROCS(0))
 
 // inWorldAlone is inWorld for a test that measures the whole process.
+//
+// It uses one core. Go 1.26 has one context of the race detector for all timers of a bubble, and can crash when two
+// threads fire them at once. That is likely only while no other world keeps the second core busy.
 func inWorldAlone(t *testing.T, test func(*testing.T)) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	runInWorld(t, test)
+}
+
+func runInWorld(t *testing.T, test func(*testing.T)) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Second) }) // a server of net/http lingers after it has closed a connection
 		n := &network{world: world.New(t, 1)}
