@@ -116,11 +116,20 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	return a.awaitPod(ctx)
 }
 
-// checkBackupOfPod refuses a backup with which a pod would not start. Nobody could remove its files again.
+// checkBackupOfPod refuses a backup with which a pod would not start, or would publish before its catalog is back. Nobody
+// could remove its files again.
 func checkBackupOfPod(archive *backup.Archive, own *pod.Pod) error {
 	release, err := own.Release()
 	if err != nil {
 		return err
+	}
+	publishes, err := own.PublishesExisting()
+	if err != nil {
+		return err
+	}
+	if publishes {
+		return &advice.Problem{What: "the value config.publish.existing would let this pod publish before its catalog is back",
+			Hint: "Nothing was changed. Set it to ignore with helm upgrade, and run the command again."}
 	}
 	cfg, err := config.Parse(archive.Config.Path, archive.Config.Data, os.LookupEnv)
 	if err != nil {

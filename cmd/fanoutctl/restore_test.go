@@ -80,6 +80,22 @@ func (p *podFiles) refuses(r result, text string) {
 	}
 }
 
+// TestRestore_FollowsTheChart: a pod of the chart refuses what it could not undo.
+func TestRestore_FollowsTheChart(t *testing.T) {
+	p := newPod(t)
+	file, chart := filepath.Join(t.TempDir(), "backup.tar"), t.TempDir()
+	p.must(os.WriteFile(file, p.lose(), 0o600))
+	p.must(os.WriteFile(filepath.Join(chart, "release.yaml"), []byte("group: hq"), 0o600))
+	for _, tt := range []struct{ values, want string }{
+		{"publish: {existing: publish}", "config.publish.existing"},
+		{"publish: {existing: ignore}", "of site hq-1 in group hq"},
+	} {
+		p.must(os.WriteFile(filepath.Join(chart, "fanoutd.yaml"), []byte(tt.values), 0o600))
+		env := map[string]string{"FANOUT_POD_DIR": chart, "POD_NAME": "hq-1"}
+		p.refuses(runWith(t.Context(), env, "restore", file, "--dir", p.data), tt.want)
+	}
+}
+
 func TestRestore_InAPod(t *testing.T) {
 	p := newPod(t)
 	changed := time.Unix(1_700_000_000, 1e6)

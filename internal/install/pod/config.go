@@ -60,6 +60,12 @@ func (p *Pod) Load() (*config.Config, error) {
 	return cfg, nil
 }
 
+// PublishesExisting reports whether the chart's values let the agent publish what its registry already has.
+func (p *Pod) PublishesExisting() (bool, error) {
+	chart, err := readKeys(filepath.Join(p.ChartDir, join.ConfigFile))
+	return lookup(chart, "publish.existing") == "publish", err
+}
+
 // variable returns the value of ${NAME} in the configuration.
 func (p *Pod) variable(name string) (string, bool) {
 	if name == nameVariable {
