@@ -104,7 +104,7 @@ func (j *Joiner) join(ctx context.Context, r *Release) error {
 }
 
 // dropOldLog removes the raft log of a pod that its group takes as a new member. Such a log is from a group that was created
-// again, or from which the pod was removed, and the pod would wait for those members for ever. The registry keeps its images.
+// again, or from which the pod was removed, and the pod would never stop waiting for those members. The registry keeps its images.
 func (j *Joiner) dropOldLog() error {
 	members, err := tree.MembersIn(j.DataDir)
 	if err != nil || len(members) < 2 {
