@@ -185,12 +185,15 @@ Press Ctrl-C to stop the demo.
 		command(s.target+" where my/app:1.0"), command("--server "+first.Fabric+" tree")))
 }
 
-// synced waits until all sites are synced, and returns that tree.
+// synced waits until all groups and sites are synced, and returns that tree.
 func (s *stage) synced() (tree view.Tree) {
 	s.until(func() bool {
 		tree = ask[view.Tree](s, "tree")
 		left := len(s.Sites)
 		for _, g := range tree.Groups {
+			if states.Site(g.State) != states.Synced { // its sites can be synced before it has reached its parent
+				return false
+			}
 			for _, m := range g.Members {
 				if states.Site(m.State) == states.Synced {
 					left--
