@@ -86,7 +86,8 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	}
 	// The sites must be checked if the user has chosen an agent, or if one is known to use the directory.
 	mustCheck := a.flags.server != "" || a.flags.context != ""
-	if socket := socketOfIssuer(dir); socket != "" && !mustCheck {
+	socket := socketOfIssuer(dir)
+	if socket != "" && !mustCheck {
 		a.flags.server, mustCheck = "unix:"+socket, true
 	}
 	goAhead := yes || leaked
@@ -109,7 +110,7 @@ func (a *app) finishRotation(ctx context.Context, dir string, leaked, yes bool) 
 	}
 	fmt.Fprintln(a.stderr, "Warning: users and pipelines with a certificate of the old CA can't connect any more, which may include you.\n"+
 		"To give one a new certificate, run this on a machine of headquarters:\n"+
-		"  fanoutctl token create --user NAME --server "+phrase.ShellQuote("unix:"+cmp.Or(socketOfIssuer(dir), dataSocket)))
+		"  fanoutctl token create --user NAME --server "+phrase.ShellQuote("unix:"+cmp.Or(socket, dataSocket)))
 	return a.print(view.FinishedRotation{
 		RotatedAuthority: view.RotatedAuthority{SchemaVersion: view.SchemaVersion, Dir: dir, Finished: true},
 		Checked:          err == nil, RotationSites: sites})
@@ -141,11 +142,9 @@ func (a *app) checkSites(ctx context.Context, retiring retirement) (view.Rotatio
 		defer cancel()
 	}
 	var tree *adminv1.TreeResponse
-	err := a.talk(ctx, func(ctx context.Context, c *client.Client) error {
-		return client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{}, func(r *adminv1.TreeResponse) error {
-			tree = r
-			return nil
-		})
+	err := a.talk(ctx, func(ctx context.Context, c *client.Client) (err error) {
+		tree, err = client.One(ctx, c.Tree, &adminv1.TreeRequest{})
+		return err
 	})
 	isHeadquarters := func(g *adminv1.TreeGroup) bool { return g.GetTier() == 0 }
 	switch {

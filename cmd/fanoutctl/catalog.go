@@ -345,7 +345,7 @@ func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes
 		if saved.Access() != nil {
 			fmt.Fprintln(a.stderr, "Roles are now as they were saved. To see which later decisions you must repeat, run: fanoutctl catalog restore --help")
 		}
-		a.warnOfLostRollbacks(saved)
+		a.warnOfLostReleases(saved)
 		a.warnOfOtherAuthority(saved.Access().GetAuthority(), own)
 		return a.print(view.RestoredOf(r))
 	})

@@ -54,9 +54,8 @@ func (c *checkedCatalog) checkReplaces(name string) error {
 
 // descendsFrom reports whether the catalog has an epoch, or was restored from a backup of it.
 func (c *checkedCatalog) descendsFrom(epoch string) bool {
-	return c.Position().GetEpoch() == epoch || slices.ContainsFunc(c.Ancestors(), func(a *catalogv1.Ancestor) bool {
-		return a.GetPosition().GetEpoch() == epoch
-	})
+	hasEpoch := func(a *catalogv1.Ancestor) bool { return a.GetPosition().GetEpoch() == epoch }
+	return c.Position().GetEpoch() == epoch || slices.ContainsFunc(c.Ancestors(), hasEpoch)
 }
 
 // savedPosition returns the position of the catalog in a file, or nil if the file has none that could be restored.
@@ -80,9 +79,9 @@ func savedPosition(name string) *catalogv1.Position {
 	return saved.Position()
 }
 
-// warnOfLostRollbacks says what must be done between a restore and "epoch accept". Only the operator knows which
+// warnOfLostReleases says what must be done between a restore and "epoch accept". Only the operator knows which
 // releases were promoted or rolled back since, because the groups below store no rollouts.
-func (a *app) warnOfLostRollbacks(restored checkedCatalog) {
+func (a *app) warnOfLostReleases(restored checkedCatalog) {
 	rollouts := restored.Rollouts()
 	if len(rollouts) == 0 {
 		return

@@ -288,17 +288,12 @@ func (a *app) publishOne(ctx context.Context, c *client.Client, req *adminv1.Pub
 }
 
 // askWhere returns the state at each site, or nil if that fails.
-func askWhere(ctx context.Context, c *client.Client, ref string) (sites []*adminv1.SiteRef) {
-	err := client.Each(ctx, client.Silence, c.Where, &adminv1.WhereRequest{Ref: ref}, func(r *adminv1.WhereResponse) error {
-		if r.GetNoRoot() == "" {
-			sites = r.GetSites()
-		}
-		return nil
-	})
-	if err != nil {
+func askWhere(ctx context.Context, c *client.Client, ref string) []*adminv1.SiteRef {
+	r, err := client.One(ctx, c.Where, &adminv1.WhereRequest{Ref: ref})
+	if err != nil || r.GetNoRoot() != "" {
 		return nil
 	}
-	return sites
+	return r.GetSites()
 }
 
 // printPublished prints a result. Its text has only the given notes, and a document has all.

@@ -67,7 +67,8 @@ region, that is the default.`,
 func pageUser(ctx context.Context, c *client.Client, region string) (*web.Reader, error) {
 	agent := &ui.Agent{Client: c, Region: region}
 	err := inRegion(ctx, c, &agent.Region, func() error {
-		return client.Each(ctx, client.Silence, c.Tree, &adminv1.TreeRequest{Group: agent.Region}, func(*adminv1.TreeResponse) error { return nil })
+		_, err := client.One(ctx, c.Tree, &adminv1.TreeRequest{Group: agent.Region})
+		return err
 	})
 	if err != nil {
 		return nil, err

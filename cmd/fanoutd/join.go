@@ -229,34 +229,42 @@ func (n *newcomer) enroll(ctx context.Context, systemd *service.Systemd, isNew b
 		}
 	}
 	n.Found = func(note string) { fmt.Fprintln(n.stderr, note) }
-	path := filepath.Join(n.Site.Dir, join.ConfigFile)
 	if isNew {
-		if err := agent.CheckData(n.Site.DataDir, n.Site.Name, false); err != nil {
-			return "", err
-		}
-		found, err := discover.Registry(ctx, &n.Site.Registry, "", path)
-		if err != nil {
-			return "", err
-		}
-		if text := found.String(); text != "" {
-			n.Found(text)
-		}
-	}
-	if isNew && n.service {
-		notes, err := systemd.Adopt(ctx, n.Site.Dir, service.Login(&n.Site.Registry.PasswordFile, &n.Site.Registry.CAFile))
-		for _, note := range notes {
-			n.Found(note)
-		}
-		if err != nil {
+		if err := n.prepareNewSite(ctx, systemd); err != nil {
 			return "", err
 		}
 	}
 	file, err := n.Enroll(ctx)
-	if err == nil && !isNew && !n.ifMissing {
+	if err != nil {
+		return "", err
+	}
+	if !isNew && !n.ifMissing {
 		fmt.Fprintf(n.stderr, "This site joined before: %s is used, and not the token. To join again, remove that file first.\n", file)
 	}
-	if cfg, bad := load(file, nil); err == nil && bad == nil && serving.Clients(cfg) != "" {
+	if cfg, err := load(file, nil); err == nil && serving.Clients(cfg) != "" {
 		n.Found("Registry: " + serving.Clients(cfg) + ". The settings of headquarters can require a login for pulls.")
 	}
-	return file, err
+	return file, nil
+}
+
+// prepareNewSite checks the data directory and the registry, and gives the service its copy of the registry's login.
+func (n *newcomer) prepareNewSite(ctx context.Context, systemd *service.Systemd) error {
+	if err := agent.CheckData(n.Site.DataDir, n.Site.Name, false); err != nil {
+		return err
+	}
+	found, err := discover.Registry(ctx, &n.Site.Registry, "", filepath.Join(n.Site.Dir, join.ConfigFile))
+	if err != nil {
+		return err
+	}
+	if text := found.String(); text != "" {
+		n.Found(text)
+	}
+	if !n.service {
+		return nil
+	}
+	notes, err := systemd.Adopt(ctx, n.Site.Dir, service.Login(&n.Site.Registry.PasswordFile, &n.Site.Registry.CAFile))
+	for _, note := range notes {
+		n.Found(note)
+	}
+	return err
 }
