@@ -62,7 +62,7 @@ func StatusOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deletion
 		if !slices.ContainsFunc(d.Groups, func(top string) bool { return grouppath.Within(g.Group, top) }) {
 			d.Groups = append(d.Groups, g.Group)
 		}
-		d.count(g.Members)
+		d.count(g)
 	}
 	d.Problems = ProblemsOf(t, rollouts, conflicts, deletions)
 	waiting := map[string]bool{} // rollouts
@@ -124,10 +124,14 @@ func (t Tree) withSilentSites(about []string, alike []Problem) []string {
 	return append(slices.DeleteFunc(slices.Clone(about), func(name string) bool { return replaced[name] }), sites...)
 }
 
-func (d *Status) count(sites []Member) {
-	for _, m := range sites {
+// count adds the sites of a group. A problem of the group that none of them explains, such as a foreign epoch, affects
+// them all: they match the group's catalog, but not that of headquarters.
+func (d *Status) count(g Group) {
+	explains := func(m Member) bool { return !goesWell(m.State, m.LagSeconds) }
+	affectsAll := !goesWell(g.State, g.LagSeconds) && !slices.ContainsFunc(g.Members, explains)
+	for _, m := range g.Members {
 		d.Sites++
-		if m.healthy(d.AsOf) {
+		if m.healthy(d.AsOf) && !affectsAll {
 			d.HealthySites++
 		}
 		if m.BytesLeft > 0 {

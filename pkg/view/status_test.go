@@ -256,3 +256,16 @@ func TestProblems_EarliestEndInAGroup(t *testing.T) {
 		t.Errorf("the problems are %+v", got)
 	}
 }
+
+// A site that matches an outdated catalog is not healthy. A site beside a failed one is.
+func TestStatus_ProblemOfAWholeGroup(t *testing.T) {
+	for other, want := range map[string]int{"synced": 1, "unreachable": 2} {
+		tree := Tree{Groups: []Group{
+			groupOfOne("hq", Member{Site: "hq-a", State: "synced"}),
+			{Group: "hq/gd", Parent: "hq", State: "degraded", Members: []Member{{Site: "gd-a", State: "synced"}, {Site: "gd-b", State: other}}},
+		}}
+		if d := StatusOf(tree, Rollouts{}, Conflicts{}, Deletions{}); d.HealthySites != want || d.Well() {
+			t.Errorf("gd-b is %s; want %d healthy sites and a problem:\n%s", other, want, d.Text(Style{}))
+		}
+	}
+}
