@@ -170,6 +170,10 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 	if err != nil {
 		return err
 	}
+	if o.allowRemovals && changesGroups(preview) {
+		a.printWarnings([]string{"--allow-removals approves all that the changed Group documents remove, even a live release; " +
+			"do not keep this flag in a pipeline, where it approves every mistake"})
+	}
 	if o.dryRun || !changesSettings(preview) {
 		a.printWarnings(preview.GetWarnings())
 		return a.print(view.AppliedOf(preview, o.dryRun))
@@ -202,6 +206,12 @@ func (a *app) applyOnce(ctx context.Context, call applyFunc, files settings.Sett
 func changesSettings(r *adminv1.ApplySettingsResponse) bool {
 	return r.GetAllowsRemovals() || slices.ContainsFunc(r.GetChanges(), func(c *adminv1.SettingChange) bool {
 		return c.GetAction() != view.SettingUnchanged
+	})
+}
+
+func changesGroups(r *adminv1.ApplySettingsResponse) bool {
+	return slices.ContainsFunc(r.GetChanges(), func(c *adminv1.SettingChange) bool {
+		return c.GetKind() == settings.KindGroup && c.GetAction() != view.SettingUnchanged
 	})
 }
 

@@ -67,6 +67,29 @@ func TestApply_AsksAboutWhatCameMeanwhile(t *testing.T) {
 	}
 }
 
+// The approval of documents that are already stored is the intended use, and gets no warning.
+func TestApply_WarnsOfApprovalInAdvance(t *testing.T) {
+	dir := settingsDir(t, 1, "Group", "{groups: ['hq/*'], subscribe: {keep: 1}}")
+	files, err := (&app{}).readSettings(applyFlags{paths: []string{dir}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, tt := range map[string]struct {
+		stored settings.Settings
+		flag   string
+		warns  bool
+	}{
+		"in advance":  {settings.Settings{}, "--allow-removals", true},
+		"afterwards":  {files, "--allow-removals", false},
+		"no approval": {settings.Settings{}, "--yes", false},
+	} {
+		r := runCtl(t, "--server", onSocket(t, &busyHeadquarters{stored: tt.stored}), "apply", "-f", dir, tt.flag)
+		if r.code != 0 || strings.Contains(r.err, "approves every mistake") != tt.warns {
+			t.Errorf("%s: %+v", name, r)
+		}
+	}
+}
+
 func TestApply_RefusesWithoutAnAgent(t *testing.T) {
 	partial := settingsDir(t, 1, "Policy", "{repositories: [shop/**], delivery: staged}")
 	if err := os.Symlink("../submodule/teams", filepath.Join(partial, "teams")); err != nil {
