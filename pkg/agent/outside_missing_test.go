@@ -27,7 +27,7 @@ func testPullWhyMissing(t *testing.T) {
 		"secret/none:1": "gd-a is not subscribed to a repository of this name",
 		"app/web:1-arm": "gd-a is not subscribed to this tag",
 		"app/web:9-arm": "gd-a is not subscribed to this tag",
-		"prod/web:1":    "waiting for its wave",
+		"prod/web:1":    "waiting for its wave of a rollout at fanout site gd-a, or is not promoted yet",
 		"app/web:1":     "on its way",
 		"app/web:typo":  "",
 	} {

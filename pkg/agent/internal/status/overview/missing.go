@@ -41,7 +41,7 @@ func (o *Overview) WhyMissing(names *naming.Names, name, tag string) string {
 	case record == nil || v.State.Is(states.Unsubscribed, states.Expired):
 		return ""
 	case v.Want == "":
-		return "the tag is waiting for its wave of a rollout at " + site
+		return "the tag is waiting for its wave of a rollout at " + site + ", or is not promoted yet"
 	case v.State.Is(states.Waiting, states.Delivering):
 		return "the tag is on its way to " + site
 	case v.State == states.Failed:
