@@ -81,6 +81,10 @@ func testMarkerInHarbor(t *testing.T) {
 	if losses := s.agent.history.DistrustNow().Losses; losses != 1 || s.published("team0/app0", "v0") != newest {
 		t.Errorf("after a restore: %d losses, and the catalog has %s", losses, s.published("team0/app0", "v0"))
 	}
+	time.Sleep(time.Minute)
+	if events, _, _ := s.agent.Events.Since(0); strings.Count(fmt.Sprint(events), "MarkerCollected") != 1 {
+		t.Errorf("want one warning, for the collection that could have hidden a restore: %v", events)
+	}
 }
 
 // TestMarker_RemovesThePile: the markers that released versions have left are removed one by one, except for those

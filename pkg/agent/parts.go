@@ -183,7 +183,8 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 func (a *Agent) buildKeeper() {
 	a.monitor = &keeper.Monitor{
 		Ping: a.Registry.Ping, CheckMarker: a.history.CheckMarker, Recheck: wait.NewNotifier(), Address: a.explainer.Address,
-		Back: a.registryIsBack, Checks: a.Checks, Env: a.env, Report: a.report, Events: a.Events, Logger: a.Logger,
+		Embedded: a.Embedded != nil, Back: a.registryIsBack,
+		Checks: a.Checks, Env: a.env, Report: a.report, Events: a.Events, Logger: a.Logger,
 	}
 	a.missing = &keeper.Missing{Registry: a.registry, Desired: a.desired, Refs: a.refs, Explainer: a.explainer, Queue: a.queue}
 	reporter := &keeper.Reporter{

@@ -42,6 +42,7 @@ const zh = {
   "PinFailed": "摘要固定失败",
   "LeadershipMoved": "主节点已切换",
   "Lost": "内容丢失",
+  "MarkerCollected": "标记已被垃圾回收",
   "MemberAdded": "已添加成员",
   "MemberBack": "成员已恢复",
   "MemberLost": "成员失联",

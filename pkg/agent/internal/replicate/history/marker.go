@@ -279,6 +279,7 @@ func (h *History) raiseMarker(ctx context.Context) error {
 	if err := h.Registry.PutOwnManifest(ctx, registry.MarkerRepository, registry.MarkerTag(h.Config.Site), marker); err != nil {
 		return err
 	}
+	h.warnIfCollected(ctx, known.Steps)
 	known.Confirmed, known.Steps = known.Intended, Steps{}
 	return h.Store.WriteValue(h.MarkerKeyHere(), known)
 }

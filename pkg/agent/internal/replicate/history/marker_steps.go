@@ -67,6 +67,22 @@ func (h *History) lostStep(ctx context.Context, known Counts) (bool, error) {
 	return h.hasBase(ctx, known.Confirmed)
 }
 
+// warnIfCollected says so if a collection has removed the last step before a new marker replaced it. That hides a restore,
+// after which headquarters takes old tags for pushes, and missing ones for deletions. To assume a restore would be worse:
+// the agent would overwrite what was pushed while it was away.
+func (h *History) warnIfCollected(ctx context.Context, replaced Steps) {
+	if replaced.Last == "" || !h.Config.Headquarters() {
+		return
+	}
+	if has, err := h.hasBlob(ctx, replaced.Last); has || err != nil {
+		return
+	}
+	text := "after Harbor's garbage collection, the agent can't tell whether Harbor was restored from a backup; " +
+		"if it was, repeat the pushes and deletions since that backup"
+	h.Events.Warning("MarkerCollected", "", text)
+	h.Logger.Warn(text)
+}
+
 // step puts a step. It returns false if a new marker is needed instead.
 func (h *History) step(ctx context.Context, known Counts) (done bool, err error) {
 	if known.Steps.Last == "" {

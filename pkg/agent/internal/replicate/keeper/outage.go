@@ -25,11 +25,13 @@ type Monitor struct {
 	Back    func()
 	Recheck wait.Notifier // set when a request got no answer
 	Address string
-	Checks  *local.Checks
-	Env     *env.Env
-	Report  wait.Notifier // set when the site has something new to report
-	Events  *telemetry.Events
-	Logger  *slog.Logger
+	// Embedded means that the registry can't lose power without the agent.
+	Embedded bool
+	Checks   *local.Checks
+	Env      *env.Env
+	Report   wait.Notifier // set when the site has something new to report
+	Events   *telemetry.Events
+	Logger   *slog.Logger
 }
 
 // Run checks regularly whether the registry answers and accepts the credentials, and at once when a
@@ -80,6 +82,10 @@ func (m *Monitor) SetRegistryError(err error) {
 		m.Events.ReportError("RegistryUnavailable", "", "", err)
 		return
 	}
-	m.Events.Normal("RegistryAvailable", "", m.Address)
+	text := m.Address
+	if !m.Embedded { // the agent can't tell a power cut of another machine from a restart
+		text += "; if its machine lost power, run fanoutctl verify --repair to find damaged files"
+	}
+	m.Events.Normal("RegistryAvailable", "", text)
 	m.Back()
 }
