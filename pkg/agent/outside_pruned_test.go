@@ -58,3 +58,34 @@ func testSitesReturnAfterThePrune(t *testing.T) {
 	sites["sz"].shows("app/web:own", own)
 	sites["fs"].shows("app/web:deleted", hq.push("app/web:deleted", image(100, 1)))
 }
+
+// TestHeadquartersMemberReturnsAfterThePrune: the member does not publish again what was deleted while it was away. It lists
+// that tag as an old one. What was pushed to it meanwhile is published.
+func TestHeadquartersMemberReturnsAfterThePrune(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		short := tree.Timeouts{Tombstone: 10 * time.Second, Absence: 30 * time.Second}
+		sites := start(t, spec{name: "a", group: "hq", timeouts: short}, spec{name: "b", group: "hq", timeouts: short, own: true},
+			spec{name: "w", group: "hq", timeouts: short, extra: witness})
+		hq, away := sites["a"], sites["b"]
+		for _, ref := range []string{"app/web:deleted", "app/web:replaced"} {
+			away.shows(ref, hq.push(ref, image(100, 1)))
+		}
+		time.Sleep(time.Minute)
+		away.kill()
+		time.Sleep(time.Minute)
+		hq.unpublish("app/web:deleted")
+		hq.unpublish("app/web:replaced")
+		time.Sleep(2 * time.Minute)
+		hq.record("app/web:deleted", "unknown")
+
+		replacement := away.push("app/web:replaced", image(100, 1))
+		away.start()
+		hq.shows("app/web:replaced", replacement)
+		time.Sleep(10 * time.Minute)
+		hq.record("app/web:deleted", "unknown")
+		if n, _ := away.metric("fanout_existing_images"); n != 1 {
+			t.Errorf("the member lists %v old images, want 1", n)
+		}
+		hq.shows("app/web:deleted", away.push("app/web:deleted", image(100, 1)))
+	})
+}

@@ -68,7 +68,7 @@ func (l *leadership) prunable(snap *catalog.Snapshot, now time.Time, limit int) 
 	if current && snap.NeverLostRecords() {
 		beyond := len(old) - limit
 		if l.n.cfg.headquarters() {
-			// A member of headquarters that has missed a tombstone would publish the tag again.
+			// A member of headquarters that has missed a tombstone keeps the tag.
 			applied, _ := slices.BinarySearch(old, l.applied(snap)+1)
 			beyond = min(beyond, applied)
 		}

@@ -11,7 +11,7 @@ import (
 )
 
 // isOld reports whether the image that a tag shows was in the registry before the agent, and was not pushed
-// again.
+// again. An image whose deletion this site has missed counts as old, too: it stays, but is not published.
 func (h *History) isOld(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) bool {
 	switch {
 	case observed == "", h.Refs.LastPush(ref).TimeOf(observed).After(h.DistrustNow().At):
@@ -21,6 +21,8 @@ func (h *History) isOld(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, 
 	case st.Existing:
 		// If the record is older than the baseline, this site joined later, or lost its data.
 		return rec == nil || rec.GetPublishedAt().AsTime().After(st.At)
+	case rec == nil && st.MissedDeletion(h.Desired.Catalog()):
+		return st.IsOwn(observed)
 	case st.Base != "":
 		return st.BaseRevision == 0 && st.Base == observed
 	}

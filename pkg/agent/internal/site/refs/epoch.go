@@ -41,6 +41,14 @@ func (st Stored) Unpruned(snap *catalog.Snapshot, wanted *catalogv1.Record) Stor
 	return st
 }
 
+// MissedDeletion reports, for a ref without a record at headquarters, whether its tombstone was dropped before this site
+// applied it.
+func (st Stored) MissedDeletion(snap *catalog.Snapshot) bool {
+	revision := st.In(snap).BaseRevision
+	wasDelivered := st.Base != "" && revision > 0
+	return wasDelivered && revision <= snap.PrunedEarly() && snap.NeverLostRecords()
+}
+
 // revisionIn returns a record's revision, or 0 if it is not known to which epoch the revision belongs.
 func revisionIn(snap *catalog.Snapshot, wanted *catalogv1.Record) uint64 {
 	if snap.EpochOf(wanted) == "" {
