@@ -249,3 +249,26 @@ func TestPropagate_LiveReleaseWaits(t *testing.T) {
 		hq.treeSays("hq", "synced")
 	})
 }
+
+// TestPropagate_RollbackStaysSigned: a tag that moves from release to release can return to an image whose own tag is gone.
+func TestPropagate_RollbackStaysSigned(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq", extra: "publish: {deletes: propagate}\nsweep: {interval: 20s}\n"},
+			spec{name: "sz", group: "hq/sz"})
+		hq, city := sites["hq"], sites["sz"]
+		hq.treeSays("sz", "synced")
+		hq.stage()
+		signature := "prod/web:" + catalog.SignatureTags(hq.build("prod/web", "1.1"))[0]
+		signed := hq.push(signature, image(100, 1))
+		hq.promote("prod/web:1.1", "live", everywhere).in("succeeded", 1)
+		hq.build("prod/web", "1.2")
+		hq.promote("prod/web:1.2", "live", everywhere).in("succeeded", 1)
+		city.shows(signature, signed)
+
+		hq.deleteTag("prod/web:1.1")
+		hq.deleteTag(signature)
+		time.Sleep(5 * time.Minute)
+		city.shows(signature, signed)
+		hq.treeSays("hq", "degraded", "wait for approval: 1")
+	})
+}

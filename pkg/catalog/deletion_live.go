@@ -10,7 +10,7 @@ import (
 // subscribe.keep spares, too.
 type inUse struct {
 	tags   map[string]bool
-	images map[string]bool // the short digests of these tags, and of their platforms
+	images map[string]bool // the short digests of all images of these tags, and of their platforms
 }
 
 // isInUse reports whether a record is a release that is in use, or a signature of one.
@@ -47,12 +47,17 @@ func (s *Snapshot) inUseOf(repo string) inUse {
 	for group := range groups {
 		for _, t := range s.Newest(0).For(group).tagsAmong(promoted, nil).SparedReleases() {
 			used.tags[t.Name] = true
-			used.images[shortDigest(t.Image)] = true
 		}
 	}
 	for _, rec := range promoted {
+		if !used.tags[rec.Tag] {
+			continue
+		}
+		for _, c := range Content(rec) { // a rollback can bring back each of them
+			used.images[shortDigest(c.Descriptor.GetDigest())] = true
+		}
 		for _, index := range rec.GetLifecycle().GetIndexes() {
-			if used.tags[rec.Tag] && used.images[index.GetDigest()] {
+			if used.images[index.GetDigest()] {
 				for _, platform := range index.GetChildren() {
 					used.images[platform] = true
 				}

@@ -100,7 +100,7 @@ export const translations = {
   "deletion-delayed": ["删除会延迟几秒执行，以防镜像仓库正在批量丢失数据", "a deletion waits some seconds, in case the registry is losing more than this tag"],
   "deletion-unpublished": ["它在该镜像仓库中被删除，而按 publish.deletes 的设置，这种删除不发布", "it was deleted in that registry, and by publish.deletes such a deletion is not published"],
   "fix-deletion-unpublished": ["运行 fanoutctl unpublish {0}，在所有站点删除它", "run fanoutctl unpublish %s to delete it everywhere"],
-  "deletion-waits": ["该标签已从该镜像仓库消失；它是线上版本或属于批量删除，因此删除操作等待确认", "it disappeared from that registry, and the deletion of a live release or of many tags waits for approval"],
+  "deletion-waits": ["该标签已从该镜像仓库消失；线上版本或其回滚需要它，或者它属于批量删除，因此删除操作等待确认", "it disappeared from that registry, and the deletion of many tags, or of one that a release or its rollback needs, waits for approval"],
   "fix-deletion-waits": ["运行 fanoutctl deletions restore {0} 恢复它，或运行 fanoutctl deletions allow {1} 在所有站点删除它", "run fanoutctl deletions restore %s to get it back, or fanoutctl deletions allow %s to delete it everywhere"],
   "deletions-wait": ["本站点等待确认的删除：{0} 个；见 fanoutctl deletions list 和 publish.deleteLimit", "deletions here that wait for approval: %s; see 'fanoutctl deletions list' and publish.deleteLimit"],
   "delta-base": ["正在等待用于生成增量的基础层", "waiting for a base for a delta"],

@@ -42,7 +42,8 @@ func (p *Publisher) advanceDeletion(ctx context.Context, ref catalog.Ref, rec *c
 		return true, p.restoreTag(ctx, ref, rec)
 	case d.GetHeld():
 		p.Refs.Leave(ref, rec.GetRevision(), refs.Difference{State: refs.Held, Cause: causes.DeletionWaits(ref),
-			Reason: "it vanished from this registry; the deletion of a live release or of many tags waits for approval: " +
+			Reason: "it vanished from this registry; the deletion of many tags, or of one that a release " +
+				"or its rollback needs, waits for approval: " +
 				"see 'fanoutctl deletions list' and publish.deleteLimit"})
 		return true, nil
 	default:

@@ -178,7 +178,8 @@ func Stopped(stop transfer.StoppedError) *treev1.Trouble {
 func DeletionWaits(ref catalog.Ref) *treev1.Trouble {
 	return New(CauseDeletion,
 		sentence.New("deletion-waits",
-			"it disappeared from that registry, and the deletion of a live release or of many tags waits for approval"),
+			"it disappeared from that registry, and the deletion of many tags, or of one that a release "+
+				"or its rollback needs, waits for approval"),
 		sentence.New("fix-deletion-waits", "run fanoutctl deletions restore %s to get it back, or fanoutctl deletions "+
 			"allow %s to delete it everywhere", ref, ref))
 }
