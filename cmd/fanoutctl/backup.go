@@ -81,10 +81,12 @@ func (a *app) backUp(ctx context.Context, config, name string) error {
 	if toStdout {
 		err = contents.Write(a.stdout, temp)
 	} else {
-		if err := saved.checkReplaces(name); err != nil {
-			return err
-		}
-		err = replaceFile(name, func(w io.Writer) error { return contents.Write(w, temp) })
+		err = replaceFile(name, func(w io.Writer) error {
+			if err := contents.Write(w, temp); err != nil {
+				return err
+			}
+			return a.protectFile(name, saved)
+		})
 	}
 	if err != nil {
 		return err

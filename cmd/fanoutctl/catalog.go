@@ -250,7 +250,7 @@ func (a *app) saveCatalog(ctx context.Context, c *client.Client, name string) er
 		if err != nil {
 			return err
 		}
-		return snap.checkReplaces(name)
+		return a.protectFile(name, snap)
 	})
 	if err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -29,19 +30,27 @@ func (a *app) catchUp(ctx context.Context, c *client.Client) (mayBeStale bool) {
 	return true
 }
 
-// checkReplaces refuses to replace a file that has what c lacks. A daily job keeps running after headquarters has lost
-// its data, and would destroy the file that the restore needs. A lower revision alone is no reason, because a restore from
-// an older backup leads to that.
-func (c *checkedCatalog) checkReplaces(name string) error {
-	revision, inFile := c.Position().GetRevision(), savedPosition(name)
+// protectFile runs before next replaces a file, which may have what next lacks. A daily job keeps running after
+// headquarters has lost its data, and would destroy the file that the restore needs. So the job fails until the restore.
+// After that, the file gets another name, because the operator may have restored the wrong one. So does a file
+// without images: it may have settings, or be from the time between the loss and the restore.
+func (a *app) protectFile(name string, next *checkedCatalog) error {
+	saved := savedIn(name)
+	if saved == nil || saved.Position().GetEpoch() == "" {
+		return nil
+	}
+	inFile, atAgent := saved.Position(), next.Position()
 	var what string
 	switch {
-	case inFile.GetRevision() == 0:
-		return nil
-	case !c.descendsFrom(inFile.GetEpoch()):
+	case inFile.GetRevision() > 0 && !next.sharesHistory(saved):
 		what = fmt.Sprintf("%s has a catalog of epoch %s, and the agent's catalog does not continue that one", name, inFile.GetEpoch())
-	case c.mayBeStale && revision < inFile.GetRevision():
-		what = fmt.Sprintf("%s has the catalog at revision %d, but the agent has only revision %d", name, inFile.GetRevision(), revision)
+	case saved.Founded() && !next.Founded():
+		what = name + " has the catalog of headquarters, and this agent does not"
+	case inFile.GetEpoch() != atAgent.GetEpoch():
+		return a.moveAside(name, inFile)
+	case next.mayBeStale && atAgent.GetRevision() < inFile.GetRevision():
+		what = fmt.Sprintf("%s has the catalog at revision %d, but the agent has only revision %d",
+			name, inFile.GetRevision(), atAgent.GetRevision())
 	default:
 		return nil
 	}
@@ -52,14 +61,38 @@ func (c *checkedCatalog) checkReplaces(name string) error {
 	}
 }
 
-// descendsFrom reports whether the catalog has an epoch, or was restored from a backup of it.
-func (c *checkedCatalog) descendsFrom(epoch string) bool {
-	hasEpoch := func(a *catalogv1.Ancestor) bool { return a.GetPosition().GetEpoch() == epoch }
-	return c.Position().GetEpoch() == epoch || slices.ContainsFunc(c.Ancestors(), hasEpoch)
+// moveAside adds the position of its catalog to the name of a file.
+func (a *app) moveAside(name string, at *catalogv1.Position) error {
+	name, err := fileToReplace(name)
+	if err != nil {
+		return err
+	}
+	aside := fmt.Sprintf("%s.%s-%d", name, url.QueryEscape(at.GetEpoch()), at.GetRevision())
+	if err := os.Rename(name, aside); err != nil {
+		return err
+	}
+	fmt.Fprintf(a.stderr, "The earlier file is of another epoch, and may have what this catalog lacks.\n"+
+		"It was kept as %s. Delete it when you no longer need it.\n", screen.Clean(aside))
+	return nil
 }
 
-// savedPosition returns the position of the catalog in a file, or nil if the file has none that could be restored.
-func savedPosition(name string) *catalogv1.Position {
+// sharesHistory reports whether two catalogs have an epoch in common.
+func (c *checkedCatalog) sharesHistory(other *checkedCatalog) bool {
+	own := c.epochs()
+	return slices.ContainsFunc(other.epochs(), func(epoch string) bool { return slices.Contains(own, epoch) })
+}
+
+// epochs returns the epoch of the catalog, and those from which it was restored.
+func (c *checkedCatalog) epochs() []string {
+	epochs := []string{c.Position().GetEpoch()}
+	for _, a := range c.Ancestors() {
+		epochs = append(epochs, a.GetPosition().GetEpoch())
+	}
+	return epochs
+}
+
+// savedIn returns the catalog in a file, or nil if the file has none that could be restored.
+func savedIn(name string) *checkedCatalog {
 	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() {
 		return nil
 	}
@@ -76,7 +109,7 @@ func savedPosition(name string) *catalogv1.Position {
 	if err != nil {
 		return nil
 	}
-	return saved.Position()
+	return &saved
 }
 
 // warnOfLostReleases says what must be done between a restore and "epoch accept". Only the operator knows which

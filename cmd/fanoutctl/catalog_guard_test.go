@@ -51,7 +51,7 @@ func TestSave_KeepsTheBetterFile(t *testing.T) {
 		{"lost its data and got pushes", "e2", 3, "", exitFailed, 2},
 		{"alone and behind", "e1", 1, "no leader", exitFailed, 2},
 		{"the last member", "e1", 3, "no leader", exitOK, 3},
-		{"restored from an older backup", "e1", 1, "", exitOK, 1},
+		{"its machine was reverted", "e1", 1, "", exitOK, 1},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			agent := &keeper{has: catalogAt(t, tt.epoch, tt.revision)}
@@ -67,7 +67,7 @@ func TestSave_KeepsTheBetterFile(t *testing.T) {
 				p.must(os.WriteFile(file, yesterday, 0o600))
 				r := runCtl(t, args...)
 				warned := strings.Contains(r.err, "may be out of date: no leader")
-				if got := savedPosition(file).GetRevision(); r.code != tt.code || got != tt.kept || warned != (tt.unavailable != "") {
+				if got := savedIn(file).Position().GetRevision(); r.code != tt.code || got != tt.kept || warned != (tt.unavailable != "") {
 					t.Errorf("%s: %+v, and the file has revision %d", args[0], r, got)
 				}
 			}
@@ -76,6 +76,39 @@ func TestSave_KeepsTheBetterFile(t *testing.T) {
 				t.Errorf("doctor counts the backup: %v", noted)
 			}
 		})
+	}
+}
+
+// TestSave_LosesNoOtherCatalog: a file that has what the agent lacks stays, under its own name or beside the new one.
+func TestSave_LosesNoOtherCatalog(t *testing.T) {
+	restored := func(epoch string) []byte {
+		monday := &catalogv1.Position{Epoch: "e1", Revision: 1, Sum: make([]byte, 16)}
+		return catalogAt(t, "empty", 0, &catalogv1.Change{Kind: &catalogv1.Change_RestoreCatalog{
+			RestoreCatalog: &catalogv1.RestoreCatalog{Id: "r1", Begin: true, End: true, Epoch: epoch,
+				Ancestors: []*catalogv1.Ancestor{{Position: monday}}}}})
+	}
+	for name, tt := range map[string]struct {
+		inFile, atAgent []byte
+		code            int
+		keptAs          string
+	}{
+		"a province":       {written(t), written(t, "**"), exitFailed, ""},
+		"no images yet":    {catalogAt(t, "e1", 0), catalogAt(t, "e2", 0), exitOK, ".e1-0"},
+		"an older backup":  {written(t), restored("e2"), exitOK, ".e1-2"},
+		"a second restore": {restored("e2"), restored("e3"), exitOK, ".e2-1"},
+	} {
+		file := filepath.Join(t.TempDir(), "catalog")
+		if err := os.WriteFile(file, tt.inFile, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		r := runCtl(t, "--server", onSocket(t, &keeper{has: tt.atAgent}), "catalog", "save", file)
+		kept, _ := os.ReadFile(file + tt.keptAs)
+		if r.code != tt.code || !bytes.Equal(kept, tt.inFile) || !strings.Contains(r.err, file+tt.keptAs) {
+			t.Errorf("%s: %+v", name, r)
+		}
+		if now, _ := os.ReadFile(file); tt.code == exitOK && !bytes.Equal(now, tt.atAgent) {
+			t.Errorf("%s: the agent's catalog was not saved", name)
+		}
 	}
 }
 
@@ -145,7 +178,7 @@ func TestSave_LinksAndSpecialFiles(t *testing.T) {
 	if err := os.WriteFile(target, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if r := runCtl(t, "--server", server, "catalog", "save", link); r.code != exitOK || savedPosition(target).GetRevision() != 2 {
-		t.Errorf("the target of the link has revision %d: %+v", savedPosition(target).GetRevision(), r)
+	if r := runCtl(t, "--server", server, "catalog", "save", link); r.code != exitOK || savedIn(target).Position().GetRevision() != 2 {
+		t.Errorf("the target of the link has revision %d: %+v", savedIn(target).Position().GetRevision(), r)
 	}
 }
