@@ -69,6 +69,10 @@ test-seeds: ## run two more seeds of the simulation, without the build that make
 RACE = CGO_ENABLED=1 $(TEST) -race -short -timeout 60m \
 	-gcflags=all=-dwarf=false -gcflags='github.com/redis/...=-dwarf=false -N -l'
 
+.PHONY: build-race
+build-race: ## only compile the tests of pkg/agent for the race detector
+	$(RACE) -c -o /dev/null ./pkg/agent
+
 .PHONY: test-race-core
 test-race-core: ## run the core tests of pkg/agent under the race detector
 	$(RACE) -run $(CORE) ./pkg/agent

@@ -2,7 +2,7 @@
 # They run one after another, so that no linter takes the processors from tests in real time.
 
 work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
+trap 'stop_preparing; rm -rf "$work"' EXIT
 
 # Other scripts append to this file what they leave out, and why.
 export SKIPPED=$work/skipped
@@ -10,6 +10,22 @@ export SKIPPED=$work/skipped
 skipped() { echo "$*" >>"$SKIPPED"; }
 
 is_selected() { [[ " $selected " == *" $1 "* ]]; }
+
+# prepare fills Go's cache for a later stage, with the processor time that the earlier stages leave while their tests wait.
+# Its result does not matter, since that stage compiles what is missing and reports any error.
+prepare() {
+	set -m # gives the command a process group, so that its compilers can be stopped with it
+	GOTMPDIR=$work nice -n 19 "$@" </dev/null >/dev/null 2>&1 &
+	set +m
+}
+
+stop_preparing() {
+	local group
+	for group in $(jobs -pr); do
+		kill -- "-$group" 2>/dev/null || true
+	done
+	wait 2>/dev/null
+}
 
 # select_stages sets "selected" from the arguments of .ci/run.
 select_stages() {
