@@ -65,6 +65,33 @@ func testAccessReachesAllGroups(t *testing.T) {
 	}
 }
 
+// TestAccess_ComesBeforeRecords: a new group has the table with its budgets before it has anything to fetch, although
+// its level rises only when its last member has answered.
+func TestAccess_ComesBeforeRecords(t *testing.T) { inWorld(t, testAccessComesBeforeRecords) }
+
+func testAccessComesBeforeRecords(t *testing.T) {
+	f := newFabric(t)
+	hq := f.group("hq", []string{"hq-a"})
+	gd := f.group("hq/gd", []string{"gd-a", "gd-b", "gd-c"}, "hq-a")
+	f.start("hq-a")
+	founded(t, hq[0])
+	level(t, hq, catalog.FeatureLevel)
+	hq[0].publish("app", "v1", "one")
+	_, err := hq[0].node.Propose(t.Context(), "alice", &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{
+		SetAccess: &catalogv1.SetAccess{Access: &catalogv1.Access{
+			Bindings: []*catalogv1.AccessBinding{{Role: "admin", Users: []string{"alice"}}}}}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	f.start("gd-a", "gd-b", "gd-c")
+	leader := root(t, gd)
+	until(t, "the record arrives", func() bool { return leader.shows("app", "v1", "one") })
+	if leader.node.Catalog().Access() == nil {
+		t.Error("the group has a record, but not the access table")
+	}
+}
+
 // TestAccess_Grants: a city that subscribes to everything gets what headquarters grants, and so does the
 // province between.
 func TestAccess_Grants(t *testing.T) { inWorld(t, testAccessGrants) }

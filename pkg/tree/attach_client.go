@@ -49,9 +49,7 @@ func (a *attachClient) run() {
 	logged := ""       // the error in the last log line
 	var lost time.Time // since when no parent could be reached
 	a.patience = cfg.Timeouts.Call
-	if sub := a.l.n.cfg.Settings.GetSubscribe(); sub.GetKeep() > 0 || sub.GetTags() != nil {
-		a.awaitLevel()
-	}
+	a.awaitLevel()
 	parents, fallbacks := a.newProber(ctx, known.Parent), a.newProber(ctx, known.Fallback)
 	defer parents.stop()
 	defer fallbacks.stop()

@@ -74,10 +74,7 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 				return err
 			}
 			if told := k.Heartbeat.GetAccess(); told != nil {
-				if access = told; len(told.GetGroupConfigs()) > 0 {
-					a.awaitLevel()
-					h.touch()
-				}
+				access = told
 			}
 			if err := a.noteAccess(h.ctx, w, access); err != nil {
 				return err
@@ -129,7 +126,6 @@ func (a *attachClient) noteFreezes(ctx context.Context, parent string, h *treev1
 	if sameFreezes(above, known) {
 		return nil
 	}
-	a.awaitLevel() // a new group stores the frozen tags of its first records only at its full level
 	results, err := a.l.propose(ctx, actor, []*catalogv1.Change{
 		{Kind: &catalogv1.Change_SetFreezesAbove{SetFreezesAbove: &catalogv1.SetFreezesAbove{Freezes: above}}}})
 	if err != nil {

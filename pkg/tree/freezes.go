@@ -212,7 +212,6 @@ func (a *attachClient) restoreFreezes(ctx context.Context, lost []*catalogv1.Fre
 	if len(lost) == 0 || n.Catalog().Position().GetEpoch() != "" {
 		return nil
 	}
-	a.awaitLevel()
 	for _, f := range lost {
 		var change *catalogv1.Change
 		switch {

@@ -22,8 +22,9 @@ func (n *Node) fillsFrozen(snap *catalog.Snapshot) bool {
 	return len(snap.Freezes(n.cfg.Env.Now())) > 0 && snap.Partial() == nil
 }
 
-// awaitLevel lets a new group raise its feature level before it takes records, because partial catalogs and frozen tags
-// need that level. The level stays low while a member is old or has never answered, so the wait is bounded.
+// awaitLevel lets a new group raise its feature level before it attaches. At a lower level it would take records, but could
+// not store what limits them: budgets, Group documents, frozen tags and partial catalogs. The level stays low while a member
+// is old or has never answered, so the wait is bounded.
 func (a *attachClient) awaitLevel() {
 	n := a.l.n
 	changed, stop := n.fsm.changed.Watch()
