@@ -69,17 +69,24 @@ test-seeds: ## run two more seeds of the simulation, without the build that make
 RACE = CGO_ENABLED=1 $(TEST) -race -short -timeout 60m \
 	-gcflags=all=-dwarf=false -gcflags='github.com/redis/...=-dwarf=false -N -l'
 
+# Go 1.26 has one context of the race detector for all timers of a synctest bubble, and can crash when two threads fire them
+# at once. So a process uses one core, and race_in_halves runs two processes, each with about half of the tests.
+race_in_halves = $(RACE) -cpu 1 -skip '^Test[A-J]' $(1) & \
+	$(RACE) -cpu 1 -skip '^Test[^A-J]' $(1); status=$$?; \
+	wait $$! && exit $$status
+
 .PHONY: build-race
 build-race: ## only compile the tests of pkg/agent for the race detector
 	$(RACE) -c -o /dev/null ./pkg/agent
 
 .PHONY: test-race-core
-test-race-core: ## run the core tests of pkg/agent under the race detector
-	$(RACE) -run $(CORE) ./pkg/agent
+test-race-core: build-race ## run the core tests of pkg/agent under the race detector
+	$(call race_in_halves,-run $(CORE) ./pkg/agent)
 
 .PHONY: test-race
-test-race: ## run all tests of agents in memory under the race detector
-	$(RACE) -p 1 ./internal/testing/world ./internal/testing/sim ./pkg/agent
+test-race: build-race ## run all tests of agents in memory under the race detector
+	$(call race_in_halves,./pkg/agent)
+	$(RACE) -cpu 1 ./internal/testing/world ./internal/testing/sim
 
 # The name of a test ends in _Long if -short leaves it out or shortens it.
 LONG_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func Test.*_Long.t ' ./cmd ./integration ./internal ./pkg)))
