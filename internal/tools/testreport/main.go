@@ -55,7 +55,11 @@ func report(in io.Reader, out, skipped io.Writer) error {
 			fmt.Fprint(out, e.Output)
 		case e.Action == "output":
 			running[name] = append(running[name], e.Output...)
-		case e.Action == "pass":
+		case e.Action == "run", e.Action == "cont": // a crash may leave no output, so the name must do
+			if _, listed := running[name]; !listed {
+				running[name] = nil
+			}
+		case e.Action == "pass", e.Action == "pause" && len(running[name]) == 0:
 			delete(running, name)
 		case e.Action == "fail":
 			fmt.Fprintf(out, "%s", running[name])
@@ -65,7 +69,7 @@ func report(in io.Reader, out, skipped io.Writer) error {
 			delete(running, name)
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(running)) { // after a panic or a timeout
+	for _, name := range slices.Sorted(maps.Keys(running)) { // after a crash or a timeout
 		fmt.Fprintf(out, "--- did not end: %s\n%s", name, running[name])
 	}
 	return lines.Err()

@@ -17,6 +17,9 @@ func TestReport(t *testing.T) {
 {"Action":"output","Package":"a","Test":"TestSkips","Output":"    a_test.go:4: it needs root\n"}
 {"Action":"skip","Package":"a","Test":"TestSkips"}
 {"Action":"output","Package":"a","Test":"TestHangs","Output":"panic: test timed out\n"}
+{"Action":"run","Package":"a","Test":"TestWaits"}
+{"Action":"pause","Package":"a","Test":"TestWaits"}
+{"Action":"run","Package":"a","Test":"TestSilent"}
 {"Action":"output","Package":"a","Output":"FAIL a\n"}
 {"Action":"fail","Package":"a"}
 `
@@ -26,6 +29,7 @@ b.go:1: syntax error
 FAIL a
 --- did not end: a TestHangs
 panic: test timed out
+--- did not end: a TestSilent
 `
 	var out, skipped strings.Builder
 	if err := report(strings.NewReader(in), &out, &skipped); err != nil {
