@@ -34,6 +34,13 @@ func (g Group) healthy(now *time.Time) bool {
 	return goesWell(g.State, g.LagSeconds) && !slices.ContainsFunc(g.Members, func(m Member) bool { return !m.healthy(now) })
 }
 
+// hasOwnProblem reports whether a group has a problem that none of its sites explains, such as a foreign epoch. That affects
+// all of them: they match the group's catalog, but not that of headquarters.
+func (g Group) hasOwnProblem() bool {
+	explains := func(m Member) bool { return !goesWell(m.State, m.LagSeconds) }
+	return !goesWell(g.State, g.LagSeconds) && !slices.ContainsFunc(g.Members, explains)
+}
+
 // problems returns the problems of one site, whether or not they are effects of others.
 func (m Member) problems(group string, now *time.Time) (out []Problem) {
 	if !goesWell(m.State, m.LagSeconds) {

@@ -124,11 +124,8 @@ func (t Tree) withSilentSites(about []string, alike []Problem) []string {
 	return append(slices.DeleteFunc(slices.Clone(about), func(name string) bool { return replaced[name] }), sites...)
 }
 
-// count adds the sites of a group. A problem of the group that none of them explains, such as a foreign epoch, affects
-// them all: they match the group's catalog, but not that of headquarters.
 func (d *Status) count(g Group) {
-	explains := func(m Member) bool { return !goesWell(m.State, m.LagSeconds) }
-	affectsAll := !goesWell(g.State, g.LagSeconds) && !slices.ContainsFunc(g.Members, explains)
+	affectsAll := g.hasOwnProblem()
 	for _, m := range g.Members {
 		d.Sites++
 		if m.healthy(d.AsOf) && !affectsAll {

@@ -80,7 +80,7 @@ func (h *History) warnIfCollected(ctx context.Context, replaced Steps) {
 	text := "after Harbor's garbage collection, the agent can't tell whether Harbor was restored from a backup; " +
 		"if it was, repeat the pushes and deletions since that backup"
 	h.Events.Warning("MarkerCollected", "", text)
-	h.Logger.Warn(text)
+	h.Logger.Warn("a restore of the registry may have gone unnoticed", "reason", text)
 }
 
 // step puts a step. It returns false if a new marker is needed instead.
