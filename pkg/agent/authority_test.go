@@ -64,8 +64,14 @@ func (s *joined) issues(key []byte) {
 func (s *joined) voters(n int) {
 	s.t.Helper()
 	eventually(s.t, s.Config.Site+" has a root", func() error {
-		if got := len(s.Node.Servers()); s.Node.Roster().Root == "" || got != n {
-			return fmt.Errorf("%d members, root %q", got, s.Node.Roster().Root)
+		servers := s.Node.Servers()
+		if s.Node.Roster().Root == "" || len(servers) != n {
+			return fmt.Errorf("%d members, root %q", len(servers), s.Node.Roster().Root)
+		}
+		for _, server := range servers {
+			if !server.Voter {
+				return fmt.Errorf("%s has no vote yet", server.Site)
+			}
 		}
 		return nil
 	})
