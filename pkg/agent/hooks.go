@@ -101,7 +101,8 @@ func (a *Agent) handleEvent(ctx context.Context, ev registry.Event) {
 	case ev.Tag != "":
 		if ev.Action == registry.ActionPush {
 			ref := catalog.Ref{Repository: ev.Repository, Tag: ev.Tag}
-			a.refs.NotePush(ref, refs.Push{At: at, Digest: ev.Digest, Actor: ev.Actor})
+			byAgent := a.Config.Registry.Type == registry.TypeHarbor && ev.Actor == a.Config.Registry.Username
+			a.refs.NotePush(ref, refs.Push{At: at, Digest: ev.Digest, Actor: ev.Actor, ByAgent: byAgent})
 			a.history.StorePush(ref, ev.Digest, at)
 		}
 		a.Logger.Debug("the registry reported a change", "ref", ev.Repository+":"+ev.Tag, "action", ev.Action)

@@ -21,9 +21,17 @@ const actorWebhook = "webhook"
 // one.
 func (p *Publisher) ActorOf(ref catalog.Ref, digest string) string {
 	if by := p.Refs.LastPush(ref).ActorOf(digest); by != "" {
-		return actorWebhook + " (" + by + ")"
+		return webhookActor(by)
 	}
 	return p.Actor(ref)
+}
+
+// webhookActor returns the actor of a reported push. The user may be empty.
+func webhookActor(user string) string {
+	if user == "" {
+		return actorWebhook
+	}
+	return actorWebhook + " (" + user + ")"
 }
 
 // PushedBy returns the name that ActorOf added; empty: none.

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -20,8 +20,13 @@ import (
 func (p *Publisher) RecordConflict(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed, reason string,
 ) error {
-	p.Events.Warning("Conflict", ref.String(), fmt.Sprintf("%s; this site showed %s", reason, observed))
-	target, _, err := p.Content.ReadClosure(ctx, ref.Repository, observed)
+	last := p.Refs.LastPush(ref)
+	return p.listConflict(ctx, ref, rec, refs.Push{Digest: observed, At: last.TimeOf(observed), Actor: last.ActorOf(observed)}, reason)
+}
+
+func (p *Publisher) listConflict(ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, loser refs.Push, reason string) error {
+	p.Events.Warning("Conflict", ref.String(), fmt.Sprintf("%s; this site showed %s", reason, loser.Digest))
+	target, _, err := p.Content.ReadClosure(ctx, ref.Repository, loser.Digest)
 	if errors.Is(err, registry.ErrNotFound) {
 		return nil // it is no longer complete, so nobody can choose it
 	}
@@ -31,11 +36,8 @@ func (p *Publisher) RecordConflict(
 	c := &catalogv1.Conflict{
 		Repository: ref.Repository, Tag: ref.Tag, Target: target, Site: p.Config.Site,
 		Winner: rec.GetTarget().GetDigest(), Revision: rec.GetRevision(), Reason: reason,
-		PushedBy:   p.Refs.LastPush(ref).ActorOf(observed),
+		PushedBy: loser.Actor, PushedAt: wording.Timestamp(loser.At),
 		WinnerSite: rec.GetOrigin(), WinnerPushedAt: rec.GetPushedAt(), WinnerPublishedBy: rec.GetPublishedBy(),
-	}
-	if at := p.Refs.LastPush(ref).TimeOf(observed); !at.IsZero() {
-		c.PushedAt = timestamppb.New(at)
 	}
 	err = p.Node.Change(ctx, "sweep", &catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{
 		NoteConflict: &catalogv1.NoteConflict{Conflict: c, Current: true},
@@ -47,5 +49,5 @@ func (p *Publisher) RecordConflict(
 		return err
 	}
 	// List the conflict first, or a sweep in between removes a hold that nothing needs.
-	return p.Registry.Hold(ctx, ref.Repository, observed)
+	return p.Registry.Hold(ctx, ref.Repository, loser.Digest)
 }

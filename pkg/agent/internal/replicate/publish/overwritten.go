@@ -3,29 +3,44 @@ package publish
 import (
 	"context"
 	"errors"
-	"slices"
+	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // PublishOverwritten publishes a push at headquarters that a delivery to the same tag has overwritten.
 // Registries have no compare-and-set, so a client can push between the delivery's last check and its own
 // write. The client was told that the push succeeded, and the registry's notification reports it. So every
-// acknowledged and reported push is in the catalog's history, or was replaced by a later push at the same
-// registry, or is listed as a conflict.
+// acknowledged and reported push is in the catalog's history, or was replaced by a later push, or is listed as a
+// conflict. done reports whether the push was published.
 func (p *Publisher) PublishOverwritten(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string,
 ) (done bool, err error) {
-	push := p.Refs.LastPush(ref)
-	if !p.wasOverwritten(ref, rec, st, observed, push) {
-		return false, nil
+	push, verdict := p.findOverwritten(ref, rec, st, observed)
+	switch verdict.Action {
+	case reconcile.Publish:
+		return p.republish(ctx, ref, rec, observed, push)
+	case reconcile.Conflict:
+		if err := p.listConflict(ctx, ref, rec, push, verdict.Reason); err != nil {
+			return false, err
+		}
+		p.Refs.ForgetPush(ref, push.Digest)
+		p.Announced.NoteShown(queue.KeyOf(ref), push.Digest, time.Now()) // or it would be reported as unpublished
 	}
+	return false, nil
+}
+
+func (p *Publisher) republish(
+	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, observed string, push refs.Push,
+) (done bool, err error) {
 	target, closure, err := p.Content.ReadToPublish(ctx, ref.Repository, push.Digest)
 	if errors.Is(err, registry.ErrNotFound) {
 		p.Events.Warning("PushOverwritten", ref.String(), push.Digest+
@@ -41,7 +56,7 @@ func (p *Publisher) PublishOverwritten(
 		return false, err
 	}
 	// No origin: this registry no longer shows the push, so it is delivered here, too.
-	actor := p.ActorOf(ref, push.Digest)
+	actor := webhookActor(push.Actor)
 	got, err := p.Tracer.TracePublish(ctx, telemetry.SpanPublish, ref, "", actor, func(ctx context.Context) (*catalogv1.Record, error) {
 		return p.Propose(ctx, ref, rec, target, here.Found, "", push.At, actor)
 	})
@@ -55,27 +70,32 @@ func (p *Publisher) PublishOverwritten(
 	return true, nil
 }
 
-// Overwritten reports whether PublishOverwritten has something to publish. It makes no request.
+// Overwritten reports whether PublishOverwritten has something to do. It makes no request.
 func (p *Publisher) Overwritten(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) bool {
-	return p.wasOverwritten(ref, rec, st, observed, p.Refs.LastPush(ref))
+	_, verdict := p.findOverwritten(ref, rec, st, observed)
+	return verdict.Action == reconcile.Publish || verdict.Action == reconcile.Conflict
 }
 
-// wasOverwritten reports whether a delivery replaced a push that came in between, and that nothing else has
-// published. The push must be newer than the state with which the delivery began.
-func (p *Publisher) wasOverwritten(
-	ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string, push refs.Push,
-) bool {
-	digest, at := push.Digest, push.At
-	switch {
-	case !p.Config.Headquarters(), rec == nil, digest == "", digest == observed:
-		return false
-	case observed != catalog.TagDigest(rec), st.Base != observed, st.BaseRevision == 0, !at.After(st.At):
-		return false
-	case digest == rec.GetTarget().GetDigest(), slices.Contains(rec.GetHistory(), digest):
-		return false
-	case p.History.PushedHere(rec), !p.Desired.Publishes(ref):
-		return false
+// findOverwritten returns a push that a delivery has replaced, and that nothing else has published. The verdict is the one
+// that the push would get if the tag still showed it. Its action is None if there is no such push.
+func (p *Publisher) findOverwritten(
+	ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string,
+) (refs.Push, reconcile.Verdict) {
+	delivered := rec != nil && observed == catalog.TagDigest(rec) && st.Base == observed && st.BaseRevision > 0
+	if !p.Config.Headquarters() || !delivered {
+		return refs.Push{}, reconcile.Verdict{}
+	}
+	push := p.Refs.PushDuringDelivery(ref, st)
+	if push.Digest == "" || push.IsIn(rec) || p.History.PushedHere(rec) {
+		return refs.Push{}, reconcile.Verdict{}
 	}
 	// If the push is still expected, it was not overwritten.
-	return !p.Announced.Expects(queue.KeyOf(ref), observed)
+	if !p.Desired.Publishes(ref) || p.Announced.Expects(queue.KeyOf(ref), observed) {
+		return refs.Push{}, reconcile.Verdict{}
+	}
+	return push, reconcile.Merge(reconcile.Input{
+		Place: reconcile.Headquarters, PublishMatch: true, ClockBound: causes.MaxClockDifference,
+		Ours: reconcile.Side{Known: true, Digest: push.Digest}, PushedAt: push.At,
+		Theirs: rec, TheirsSeen: st.At,
+	})
 }

@@ -153,6 +153,7 @@ func (t *Table) Intend(wanted *catalogv1.Record, shows string) error {
 	if err != nil {
 		return err
 	}
+	t.notePut(ref, st, shows)
 	if st = st.In(snap); st.Existing {
 		st.Base, st.Existing = shows, false // now the digest from before the agent is known
 	}
@@ -188,6 +189,7 @@ func (t *Table) Delivered(wanted *catalogv1.Record, since time.Time) error {
 	if err := t.setBase(wanted, st); err != nil {
 		return err
 	}
+	t.noteShown(wanted, was)
 	if was.IsOld() {
 		t.OldChanged.Set()
 	}

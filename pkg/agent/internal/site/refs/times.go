@@ -55,6 +55,8 @@ type Push struct {
 	At     time.Time
 	Digest string // empty: not known
 	Actor  string // who pushed it, as the registry names them; empty: not known
+	// ByAgent means that Actor is the account of this agent at its Harbor, which also reports the agent's own puts.
+	ByAgent bool
 }
 
 // TimeOf returns when the digest was pushed that the tag shows now, or zero if that is not known. If the push
@@ -80,17 +82,23 @@ type notedPush struct {
 	noted time.Time // only its monotonic reading is used
 }
 
-// redate corrects the time of an entry's push if the clock was set back since. No push is later than its
+// redate corrects the times of an entry's pushes if the clock was set back since. No push is later than its
 // notification. With a time that is too late, it would hide later pushes and seem newer than later deliveries.
 func (t *Table) redate(e *entry) {
-	p := e.pushed
+	e.pushed, e.clientPush = t.redated(e.pushed), t.redated(e.clientPush)
+}
+
+func (t *Table) redated(p *notedPush) *notedPush {
 	if p == nil {
-		return
+		return nil
 	}
 	came := t.deps.Env.Now().Round(0).Add(-time.Since(p.noted))
-	if p.At.Sub(came) > time.Second { // the two clocks are never read at the same moment
-		e.pushed = &notedPush{Push{At: came, Digest: p.Digest, Actor: p.Actor}, p.noted}
+	if p.At.Sub(came) <= time.Second { // the two clocks are never read at the same moment
+		return p
 	}
+	corrected := *p
+	corrected.At = came
+	return &corrected
 }
 
 // NotePush notes a push, unless a later one is known.
@@ -98,6 +106,10 @@ func (t *Table) NotePush(ref catalog.Ref, p Push) {
 	t.note(t.pushed, ref, func(e *entry) {
 		if t.redate(e); e.pushed == nil || p.At.After(e.pushed.At) {
 			e.pushed = &notedPush{p, time.Now()}
+		}
+		isLatest := e.clientPush == nil || !p.At.Before(e.clientPush.At)
+		if isLatest && !p.ByAgent {
+			e.clientPush = &notedPush{p, time.Now()}
 		}
 	})
 }
@@ -120,6 +132,9 @@ func (t *Table) ForgetPush(ref catalog.Ref, digest string) {
 	t.edit(ref, func(e *entry) {
 		if e.pushed != nil && e.pushed.Digest == digest {
 			e.pushed = nil
+		}
+		if e.clientPush != nil && e.clientPush.Digest == digest {
+			e.clientPush = nil
 		}
 	})
 }
