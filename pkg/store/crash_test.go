@@ -20,28 +20,34 @@ import (
 // that is closed and continued with checkpoints, metadata and caches. Each step is tried a few times, and the
 // scenario continues whether it succeeds or not.
 type scenario struct {
-	small, large, part, bad []byte
+	small, large, part, bad sample
+}
+
+// sample is a blob with its digest, which would otherwise be computed again for each fault.
+type sample struct {
+	data   []byte
+	digest string
 }
 
 func newScenario() scenario {
 	var sc scenario
-	sc.small, _ = storetest.Content(1, piece+5)
-	sc.large, _ = storetest.Content(2, 7*piece+1)
-	sc.part, _ = storetest.Content(3, 6*piece)
-	sc.bad, _ = storetest.Content(4, 2*piece)
+	sc.small.data, sc.small.digest = storetest.Content(1, piece+5)
+	sc.large.data, sc.large.digest = storetest.Content(2, 7*piece+1)
+	sc.part.data, sc.part.digest = storetest.Content(3, 6*piece)
+	sc.bad.data, sc.bad.digest = storetest.Content(4, 2*piece)
 	return sc
 }
 
-func (sc scenario) blobs() [][]byte { return [][]byte{sc.small, sc.part, sc.large, sc.bad} }
+func (sc scenario) blobs() []sample { return []sample{sc.small, sc.part, sc.large, sc.bad} }
 
 func (sc scenario) config(dir, boot string) store.Config {
 	return store.InBoot(store.Config{Dir: dir, SpoolBytes: 15 * piece, CheckpointBytes: 2 * piece}, boot)
 }
 
 // attempt writes the missing pieces of a blob below upTo, starting at its end, and then calls end.
-func attempt(sp *store.Spool, data []byte, upTo int64, end func(*store.Ingest) error) {
+func attempt(sp *store.Spool, blob sample, upTo int64, end func(*store.Ingest) error) {
 	for range 3 {
-		in, err := sp.Ingest(storetest.Digest(data), int64(len(data)))
+		in, err := sp.Ingest(blob.digest, int64(len(blob.data)))
 		if errors.Is(err, store.ErrExists) {
 			return
 		}
@@ -53,7 +59,7 @@ func attempt(sp *store.Spool, data []byte, upTo int64, end func(*store.Ingest) e
 		for _, r := range ranges {
 			for off := r.Off; off < r.Off+r.Len && err == nil; off += piece {
 				if off < upTo {
-					_, err = in.WriteAt(data[off:min(off+piece, r.Off+r.Len)], off)
+					_, err = in.WriteAt(blob.data[off:min(off+piece, r.Off+r.Len)], off)
 				}
 			}
 		}
@@ -81,19 +87,19 @@ func (sc scenario) run(s *store.Store) (durable []string) {
 	attempt(sp, sc.part, 3*piece, leave)
 	attempt(sp, sc.large, 1<<40, (*store.Ingest).Commit)
 	put("b:1")
-	wrong := slices.Clone(sc.bad)
+	wrong := slices.Clone(sc.bad.data)
 	wrong[7]++
-	if in, err := sp.Ingest(storetest.Digest(sc.bad), int64(len(wrong))); err == nil { // evicts
+	if in, err := sp.Ingest(sc.bad.digest, int64(len(wrong))); err == nil { // evicts
 		_ = fill(in, wrong)
 		_ = in.Commit()
 		_ = in.Abort(nil)
 	}
-	if in, err := sp.Ingest(storetest.Digest(sc.bad), int64(len(sc.bad))); err == nil {
-		_, _ = in.WriteAt(sc.bad[:piece], 0)
+	if in, err := sp.Ingest(sc.bad.digest, int64(len(sc.bad.data))); err == nil {
+		_, _ = in.WriteAt(sc.bad.data[:piece], 0)
 		_ = in.Abort(errors.New("no more"))
 	}
 	attempt(sp, sc.part, 5*piece, leave)
-	_ = s.AddBlobs("library/x", storetest.Digest(sc.small))
+	_ = s.AddBlobs("library/x", sc.small.digest)
 	_ = s.PutManifests(store.Manifest{MediaType: "m", Digest: storetest.Digest([]byte("{}")),
 		Content: []byte("{}")})
 	_, _ = s.Manifest(storetest.Digest([]byte("{}")))
@@ -102,8 +108,8 @@ func (sc scenario) run(s *store.Store) (durable []string) {
 	return durable
 }
 
-func look(sp *store.Spool, data []byte) {
-	if r, err := sp.Open(storetest.Digest(data)); err == nil {
+func look(sp *store.Spool, blob sample) {
+	if r, err := sp.Open(blob.digest); err == nil {
 		_, _ = r.ReadAt(make([]byte, 100), piece)
 		_ = r.Close()
 	}
@@ -120,8 +126,8 @@ func (sc scenario) before(t testing.TB, dir string) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	corrupt(t, blobPath(dir, storetest.Digest(sc.large), len(sc.large)), 3*piece, make([]byte, piece))
-	corrupt(t, dataPath(dir, storetest.Digest(sc.part)), piece, make([]byte, 100))
+	corrupt(t, blobPath(dir, sc.large.digest, len(sc.large.data)), 3*piece, make([]byte, piece))
+	corrupt(t, dataPath(dir, sc.part.digest), piece, make([]byte, 100))
 }
 
 // next is the boot after that: one blob is verified, another one is damaged and fetched again, and the
@@ -133,7 +139,7 @@ func (sc scenario) next(s *store.Store) (durable []string) {
 	attempt(sp, sc.large, 1<<40, (*store.Ingest).Commit)
 	look(sp, sc.part)
 	attempt(sp, sc.part, 1<<40, (*store.Ingest).Commit)
-	sp.Evict(storetest.Digest(sc.small))
+	sp.Evict(sc.small.digest)
 	return nil
 }
 
@@ -195,8 +201,8 @@ func (sc scenario) check(t testing.TB, dir, boot string, harmed bool, durable []
 // arrives, so bad is skipped.
 func (sc scenario) serves(t testing.TB, sp *store.Spool) {
 	t.Helper()
-	for _, data := range [][]byte{sc.small, sc.part, sc.large} {
-		r, err := sp.Open(storetest.Digest(data))
+	for _, blob := range []sample{sc.small, sc.part, sc.large} {
+		r, err := sp.Open(blob.digest)
 		if errors.Is(err, store.ErrNotFound) {
 			continue
 		}
@@ -204,8 +210,8 @@ func (sc scenario) serves(t testing.TB, sp *store.Spool) {
 			t.Fatalf("Open: %v", err)
 		}
 		buf := make([]byte, piece)
-		for off := int64(0); off < r.Size() && off < int64(len(data)); off += piece {
-			if n, err := r.ReadAt(buf, off); !bytes.Equal(buf[:n], data[off:off+int64(n)]) {
+		for off := int64(0); off < r.Size() && off < int64(len(blob.data)); off += piece {
+			if n, err := r.ReadAt(buf, off); !bytes.Equal(buf[:n], blob.data[off:off+int64(n)]) {
 				t.Fatalf("%s: other bytes at %d (%v)", r.Digest(), off, err)
 			}
 		}
@@ -218,19 +224,19 @@ func (sc scenario) serves(t testing.TB, sp *store.Spool) {
 func (sc scenario) keeps(t testing.TB, dir, boot string) {
 	t.Helper()
 	type marked struct {
-		data   []byte
+		sample
 		pieces []bool
 	}
 	var progress []marked
-	var whole [][]byte
-	for _, data := range sc.blobs() {
-		d := storetest.Digest(data)
+	var whole []sample
+	for _, blob := range sc.blobs() {
+		d := blob.digest
 		b, err := os.ReadFile(piecesPath(dir, d))
 		switch {
-		case exists(blobPath(dir, d, len(data))):
-			whole = append(whole, data)
+		case exists(blobPath(dir, d, len(blob.data))):
+			whole = append(whole, blob)
 		case err == nil && len(b) > 128 && exists(dataPath(dir, d)):
-			m := marked{data: data, pieces: make([]bool, (len(b)-128)/4)}
+			m := marked{sample: blob, pieces: make([]bool, (len(b)-128)/4)}
 			for i := range m.pieces {
 				m.pieces[i] = !bytes.Equal(b[128+4*i:132+4*i], make([]byte, 4))
 			}
@@ -240,15 +246,15 @@ func (sc scenario) keeps(t testing.TB, dir, boot string) {
 	s := open(t, sc.config(dir, boot))
 	defer s.Close()
 	if boot == "a" {
-		for _, data := range whole {
-			storetest.Check(t, storetest.Disk(s.Spool()), data)
+		for _, blob := range whole {
+			storetest.Check(t, storetest.Disk(s.Spool()), blob.data)
 		}
 		if n := s.Spool().Counters().ReadBackBytes; n != 0 {
 			t.Fatalf("%d bytes of committed blobs were read back", n)
 		}
 	}
 	for _, m := range progress {
-		in, err := s.Spool().Ingest(storetest.Digest(m.data), int64(len(m.data)))
+		in, err := s.Spool().Ingest(m.digest, int64(len(m.data)))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -256,8 +262,8 @@ func (sc scenario) keeps(t testing.TB, dir, boot string) {
 			for i := r.Off / piece; i*piece < r.Off+r.Len; i++ {
 				// Only the piece damaged by before is found.
 				if int(i) < len(m.pieces) && m.pieces[i] &&
-					!(boot == "b" && i == 1 && bytes.Equal(m.data, sc.part)) {
-					t.Fatalf("%s: piece %d was marked and is missing", storetest.Digest(m.data), i)
+					!(boot == "b" && i == 1 && m.digest == sc.part.digest) {
+					t.Fatalf("%s: piece %d was marked and is missing", m.digest, i)
 				}
 			}
 		}
@@ -333,8 +339,8 @@ func (sc scenario) converges(t testing.TB, dir, boot string, harmed bool) {
 	t.Helper()
 	sc.check(t, dir, boot, harmed, nil)
 	s := open(t, sc.config(dir, boot))
-	for _, data := range sc.blobs() {
-		sc.complete(t, s, data)
+	for _, blob := range sc.blobs() {
+		sc.complete(t, s, blob)
 	}
 	sc.check(t, copyOf(t, dir), boot, false, nil)
 	_ = s.Close()
@@ -418,20 +424,20 @@ func copyOf(t testing.TB, dir string) string {
 }
 
 // complete fetches a blob like an agent: damaged content is found, removed and fetched again.
-func (sc scenario) complete(t testing.TB, s *store.Store, data []byte) {
+func (sc scenario) complete(t testing.TB, s *store.Store, blob sample) {
 	t.Helper()
-	err := sc.ingest(s, data)
+	err := sc.ingest(s, blob)
 	if errors.Is(err, store.ErrDigestMismatch) {
-		err = sc.ingest(s, data)
+		err = sc.ingest(s, blob)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	storetest.Check(t, storetest.Disk(s.Spool()), data)
+	storetest.Check(t, storetest.Disk(s.Spool()), blob.data)
 }
 
-func (sc scenario) ingest(s *store.Store, data []byte) error {
-	in, err := s.Spool().Ingest(storetest.Digest(data), int64(len(data)))
+func (sc scenario) ingest(s *store.Store, blob sample) error {
+	in, err := s.Spool().Ingest(blob.digest, int64(len(blob.data)))
 	if err != nil {
 		if errors.Is(err, store.ErrExists) {
 			return nil
@@ -439,7 +445,7 @@ func (sc scenario) ingest(s *store.Store, data []byte) error {
 		return err
 	}
 	defer in.Close()
-	if err := fill(in, data); err != nil {
+	if err := fill(in, blob.data); err != nil {
 		return err
 	}
 	return in.Commit()
