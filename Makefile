@@ -64,10 +64,11 @@ test-seeds: ## run two more seeds of the simulation, without the build that make
 	$(TEST) -run '^TestSim$$' ./internal/testing/sim -sim.seed=2
 	$(TEST) -run '^TestSim$$' ./internal/testing/sim -sim.seed=3
 
-# The race detector needs a build of its own. That leaves out what only a debugger reads. It also does not optimize
-# go-redis, a large library that distribution imports and fanout never calls.
+# The race detector needs a build of its own. That leaves out what only a debugger reads, and the checks of unsafe
+# pointers, which only generated code and libraries use. It also does not optimize go-redis, a large library that
+# distribution imports and fanout never calls.
 RACE = CGO_ENABLED=1 $(TEST) -race -short -timeout 60m \
-	-gcflags=all=-dwarf=false -gcflags='github.com/redis/...=-dwarf=false -N -l'
+	-gcflags='all=-dwarf=false -d=checkptr=0' -gcflags='github.com/redis/...=-dwarf=false -N -l'
 
 # Go 1.26 has one context of the race detector for all timers of a synctest bubble, and can crash when two threads fire them
 # at once. So a process uses one core, and race_in_halves runs two processes, each with about half of the tests.
