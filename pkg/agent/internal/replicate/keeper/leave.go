@@ -90,7 +90,8 @@ func (k *Keeper) leaveForeign(ctx context.Context, f *facts) error {
 // isNewOld reports whether a tag shows an image from before the agent, and this site has not noted that yet.
 func (k *Keeper) isNewOld(f *facts) bool {
 	isNoted := f.state.Base == f.observed && f.state.BaseRevision == 0 && !f.state.Gone
-	return k.Config.Headquarters() && (f.Distrusted || f.Existing && !isNoted)
+	isUnnotedOld := f.Existing && !isNoted
+	return k.Config.Headquarters() && (f.Distrusted || isUnnotedOld)
 }
 
 // leaveEqual leaves a tag alone that is as it should be, and brings what this site knows of it up to date.
