@@ -78,3 +78,21 @@ func TestProblems_SeveralSites(t *testing.T) {
 		t.Errorf("the rows are %q", got)
 	}
 }
+
+// The tree can arrive before its problems. Meanwhile the page must not look as if there were none.
+func TestProblems_NotLoadedYet(t *testing.T) {
+	t.Parallel()
+	tree := watch(t, serve(t, web.Config{Fabric: troubled()}), "feed=tree").next().Set
+	for loaded, feeds := range map[bool]map[string]any{
+		false: {"tree": tree},
+		true:  {"tree": tree, "problems": map[string]any{}},
+	} {
+		text := strings.Join(newScript(t).call(`(feeds) => {
+			require("words.js").speak("en");
+			return show((live) => require("pages-tree.js").treePage(live), feeds);
+		}`, feeds), "\n")
+		if strings.Contains(text, "Loading") == loaded || strings.Contains(text, " sites in ") != loaded {
+			t.Errorf("the problems are loaded: %t; the page shows:\n%.500s", loaded, text)
+		}
+	}
+}

@@ -4,7 +4,7 @@
 import { h, stateWord } from "./dom.js";
 import { hint } from "./actions.js";
 import { count, timeOfDay } from "./format.js";
-import { command, groupLink, link, refLink, siteLink, withCommands } from "./parts.js";
+import { command, groupLink, link, loading, refLink, siteLink, withCommands } from "./parts.js";
 import { problemWords } from "./problems.js";
 import { said } from "./sentences.js";
 import { steer, verbOf } from "./steering.js";
@@ -17,8 +17,9 @@ const looksLike = { error: "failed", warning: "waiting", decision: "waiting" };
 
 // needs returns the list, or null if there are no problems. concerns can select some of them.
 export function needs(live, concerns = () => true) {
-  const problems = [...(live.get("problems") || [])].filter(([key]) => key !== "!").map(([, p]) => p).filter(concerns);
-  const error = live.get("problems")?.get("!"), outdated = error && !live.error("tree") ? h("p", { class: "quiet" }, said(error.message)) : null;
+  if (!live.get("problems")) return loading();
+  const problems = [...live.get("problems")].filter(([key]) => key !== "!").map(([, p]) => p).filter(concerns);
+  const error = live.get("problems").get("!"), outdated = error && !live.error("tree") ? h("p", { class: "quiet" }, said(error.message)) : null;
   if (problems.length === 0) return outdated;
   problems.sort((a, b) => order.indexOf(a.severity) - order.indexOf(b.severity) || (a.id < b.id ? -1 : 1));
   const rows = new Map();

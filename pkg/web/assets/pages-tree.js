@@ -25,6 +25,11 @@ export function treePage(live, go) {
     update() {
       const parts = live.get("tree"), groups = groupsOf(parts), sites = sitesOf(groups);
       if (!parts) return swap(attention, loading());
+      swap(attention, groups.length === 0 ? h("p", { class: "calm-note" }, live.error("tree") ? "" : t("tree.empty")) : needs(live));
+      keys.textContent = t("tree.keys");
+      if (groups.length > 0) diagram.show(cards(groups));
+      // Without the problems, the counts would say that all is well.
+      if (!live.get("problems")) return swap(head, h("h1", {}, t("tree.title")));
       swap(head, h("h1", {}, t("tree.title")), h("p", { class: "sum" }, t("tree.sites", count(sites.length), count(groups.length))));
       if (head.chips !== only + sites.map((x) => x.state) + t("title") + t("nav.tree")) {
         head.chips = only + sites.map((x) => x.state) + t("title") + t("nav.tree");
@@ -33,9 +38,6 @@ export function treePage(live, go) {
           h("button", { type: "button", class: "chip", "aria-pressed": String(only === state), "aria-label": t("tree.filter", stateName(state), n), onclick: () => choose(state) }, stateWord(state, stateName(state)), h("b", {}, count(n)))));
         head.after(this.chips);
       }
-      swap(attention, groups.length === 0 ? h("p", { class: "calm-note" }, live.error("tree") ? "" : t("tree.empty")) : needs(live));
-      keys.textContent = t("tree.keys");
-      if (groups.length > 0) diagram.show(cards(groups));
     },
   };
   return page;
