@@ -81,8 +81,9 @@ func (p *Publisher) Overwritten(ref catalog.Ref, rec *catalogv1.Record, st refs.
 func (p *Publisher) findOverwritten(
 	ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string,
 ) (refs.Push, reconcile.Verdict) {
-	delivered := rec != nil && observed == catalog.TagDigest(rec) && st.Base == observed && st.BaseRevision > 0
-	if !p.Config.Headquarters() || !delivered {
+	showsRecord := rec != nil && observed == catalog.TagDigest(rec)
+	delivered := st.Base == observed && st.BaseRevision > 0
+	if !p.Config.Headquarters() || !showsRecord || !delivered {
 		return refs.Push{}, reconcile.Verdict{}
 	}
 	push := p.Refs.PushDuringDelivery(ref, st)

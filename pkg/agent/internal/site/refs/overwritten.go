@@ -11,7 +11,7 @@ import (
 )
 
 // Registries have no compare-and-set, so a put of a tag can overwrite a push that this site never saw. Only the push's
-// notification tells of it. That may come after further revisions were delivered, and the stored state describes only the
+// notification reveals it. That may come after further revisions were delivered, and the stored state describes only the
 // last of them. So a site of headquarters remembers since when it has seen nothing but its own puts under a tag.
 
 // ownPuts is a series of puts of a tag, between which this site saw nobody else change it.
