@@ -10,13 +10,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/pkg/store"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
@@ -105,7 +105,7 @@ type Server struct {
 	link    scheduler
 	sending atomic.Int64 // when content last waited for or used the budget, in Unix nanoseconds
 	// answered has the offset up to which recent requests were answered: see recalled.go.
-	answered *lru.Cache[requestID, int64]
+	answered lru.Cache[requestID, int64]
 
 	mu       sync.Mutex
 	verified map[string]time.Time // when suspected content was last verified, by digest
@@ -135,7 +135,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("registering metrics: %w", err)
 	}
-	answered, _ := lru.New[requestID, int64](maxAnswered) // only a size below 1 is an error
+	answered := lru.New[requestID, int64](maxAnswered)
 	return &Server{
 		cfg: cfg, log: cfg.Logger, metrics: m, link: scheduler{configured: limit{cfg.Upload}},
 		verified: make(map[string]time.Time), answered: answered,

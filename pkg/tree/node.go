@@ -139,9 +139,7 @@ func New(cfg Config) (*Node, error) {
 	n.stored.Store(new(readServers(cfg.DataDir)))
 	n.self = n.own.Join(cfg.Group, cfg.Site)
 	n.siteGroups.n = n
-	if n.trust, err = newTrustState(&n.cfg, n.log); err != nil {
-		return nil, err
-	}
+	n.trust = newTrustState(&n.cfg, n.log)
 	return n, nil
 }
 

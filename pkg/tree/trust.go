@@ -12,10 +12,10 @@ import (
 	"sync"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -49,9 +49,9 @@ const (
 // verify while its parent is away.
 type trustState struct {
 	cfg  *Config
-	sent *lru.Cache[signedKey, *catalogv1.Signature]
+	sent lru.Cache[signedKey, *catalogv1.Signature]
 	// verified has the keys with which a record was verified, by the hash of the record.
-	verified *lru.Cache[[sha256.Size]byte, *trust.Document]
+	verified lru.Cache[[sha256.Size]byte, *trust.Document]
 	mark     verifiedMark
 	// recheck notifies of other signing keys, and of a lower mark.
 	recheck notify.Notifier
@@ -71,27 +71,23 @@ type trustState struct {
 	asked  time.Time     // when Config.Trust.Signing was last called
 }
 
-func newTrustState(cfg *Config, log *slog.Logger) (*trustState, error) {
-	sent, err := lru.New[signedKey, *catalogv1.Signature](maxSignatures)
-	if err != nil {
-		return nil, err
+func newTrustState(cfg *Config, log *slog.Logger) *trustState {
+	s := &trustState{
+		cfg:      cfg,
+		sent:     lru.New[signedKey, *catalogv1.Signature](maxSignatures),
+		verified: lru.New[[sha256.Size]byte, *trust.Document](maxSignatures),
 	}
-	verified, err := lru.New[[sha256.Size]byte, *trust.Document](maxSignatures)
-	if err != nil {
-		return nil, err
-	}
-	s := &trustState{cfg: cfg, sent: sent, verified: verified}
 	s.mark.load(filepath.Join(cfg.DataDir, "raft", markFile), env.Bound(cfg.Env, markStep), log)
 	data, err := os.ReadFile(s.path())
 	if err != nil {
-		return s, nil // the parent tells it again
+		return s // the parent tells it again
 	}
 	t := &treev1.Trust{}
 	if err := proto.Unmarshal(data, t); err == nil {
 		s.note(t)
 		s.err = nil
 	}
-	return s, nil
+	return s
 }
 
 func (s *trustState) path() string { return filepath.Join(s.cfg.DataDir, "raft", trustFile) }

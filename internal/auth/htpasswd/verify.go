@@ -10,8 +10,9 @@ import (
 	"sync"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/crypto/bcrypt"
+
+	"github.com/fanout-io/fanout/internal/lru"
 )
 
 const (
@@ -32,7 +33,7 @@ type verifier struct {
 	// turns limits how many passwords are verified at the same time. A flood of wrong ones leaves most of the
 	// processors to everything else.
 	turns    chan struct{}
-	refused  *lru.Cache[sum, struct{}]
+	refused  lru.Cache[sum, struct{}]
 	mu       sync.Mutex
 	accepted map[string]sum // by user and hash
 }
@@ -42,7 +43,7 @@ type sum [sha256.Size]byte
 func newVerifier() verifier {
 	key := make([]byte, sha256.Size)
 	_, _ = rand.Read(key) // never fails
-	refused, _ := lru.New[sum, struct{}](maxRefused)
+	refused := lru.New[sum, struct{}](maxRefused)
 	turns := make(chan struct{}, max(1, runtime.NumCPU()/4))
 	return verifier{key: key, compare: bcrypt.CompareHashAndPassword, turns: turns, refused: refused, accepted: map[string]sum{}}
 }

@@ -88,6 +88,7 @@ var onlyIn = []struct {
 	{"github.com/coreos/go-oidc", []string{"internal/auth/login"}, "people log in through internal/auth/login"},
 	{"golang.org/x/oauth2", []string{"internal/auth/login"}, "people log in through internal/auth/login"},
 	{"github.com/expr-lang/expr", []string{"internal/rules/condition"}, "internal/rules/condition bounds the time and memory of expressions"},
+	{"github.com/hashicorp/golang-lru", []string{"internal/lru"}, "its generic types slow the build of each package that sees them"},
 	{"flag", []string{"cmd", "internal/testing/testcache", "internal/testing/kube"},
 		"only commands and test programs read flags"},
 	{"github.com/spf13", []string{"cmd", "internal/testing/surface", "internal/testing/manual"},

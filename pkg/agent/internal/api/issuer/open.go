@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -16,6 +15,7 @@ import (
 
 	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/transport/alpn"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/join"
@@ -38,14 +38,14 @@ type Open struct {
 	*alpn.Port
 	server    *grpc.Server
 	semaphore chan struct{} // has one element for each open connection
-	hosts     *lru.Cache[string, *rate.Limiter]
+	hosts     lru.Cache[string, *rate.Limiter]
 	mu        sync.Mutex // for hosts: a host has one limiter
 }
 
 // NewOpen returns a server for the join service alone.
 func NewOpen(id *identity.Source, service joinv1.JoinServiceServer, handshake time.Duration) *Open {
 	o := &Open{Port: alpn.NewPort(join.Protocol, id.OpenServerTLS(join.Protocol)), semaphore: make(chan struct{}, maxOpenConns)}
-	o.hosts, _ = lru.New[string, *rate.Limiter](maxHosts) // fails only for a size below 1
+	o.hosts = lru.New[string, *rate.Limiter](maxHosts)
 	o.server = grpc.NewServer(grpc.MaxRecvMsgSize(maxOpenRequest), grpc.MaxConcurrentStreams(2),
 		grpc.MaxHeaderListSize(8<<10), grpc.ReadBufferSize(4<<10), grpc.WriteBufferSize(4<<10), grpc.ConnectionTimeout(handshake),
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: handshake, MaxConnectionAge: openConnAge,

@@ -14,10 +14,10 @@ import (
 	"strings"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	"google.golang.org/grpc/peer"
 
 	"github.com/fanout-io/fanout/internal/auth/login"
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
@@ -42,13 +42,13 @@ type Readers struct {
 	page     admin.Page
 	guard    *guard.Guard // its way is guard.Login
 	conf     *config.Config
-	sessions *lru.Cache[string, *session]
+	sessions lru.Cache[string, *session]
 	origin   *http.CrossOriginProtection
 }
 
 // New returns an empty set of readers.
 func New(p *login.Provider, page admin.Page, g *guard.Guard, conf *config.Config) *Readers {
-	sessions, _ := lru.New[string, *session](maxSessions) // fails only for a size below 1
+	sessions := lru.New[string, *session](maxSessions)
 	return &Readers{p, page, g, conf, sessions, http.NewCrossOriginProtection()}
 }
 

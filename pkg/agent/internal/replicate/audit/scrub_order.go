@@ -8,8 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/golang-lru/v2/simplelru"
-
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -57,7 +56,7 @@ func (x *Auditor) ScrubList(ctx context.Context, after, before string) iter.Seq[
 // stores them once.
 func (w *Scrubbing) wasRead(digest string) bool {
 	if w.read == nil {
-		w.read, _ = simplelru.NewLRU[string, time.Time](maxShared, nil) // only a size below 1 is an error
+		w.read = lru.NewUnlocked[string, time.Time](maxShared, nil)
 	}
 	at, ok := w.read.Get(digest)
 	return ok && time.Since(at) < w.A.Config.Scrub.Interval/2

@@ -9,11 +9,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/golang-lru/v2/simplelru"
 	"golang.org/x/time/rate"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -106,9 +106,9 @@ type Scrubbing struct {
 	Pace    *rate.Limiter
 	Metrics telemetry.ScrubMetrics
 
-	shallow  bool                              // only ask for the size of a blob, and do not read it
-	failures int                               // failed repairs in a row
-	read     *simplelru.LRU[string, time.Time] // see wasRead
+	shallow  bool                         // only ask for the size of a blob, and do not read it
+	failures int                          // failed repairs in a row
+	read     lru.Cache[string, time.Time] // see wasRead
 }
 
 // Check checks a digest in each of its repositories. It returns false if the registry does not answer.

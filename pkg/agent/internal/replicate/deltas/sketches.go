@@ -8,9 +8,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/hashicorp/golang-lru/v2/simplelru"
-
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -27,7 +26,7 @@ type sketches struct {
 	finding wait.Locks // by digest
 
 	mu     sync.Mutex
-	layers *simplelru.LRU[string, *layer] // by digest; nil until the store was read
+	layers lru.Cache[string, *layer] // by digest; nil until the store was read
 }
 
 // lock locks mu. The first call reads the store.
@@ -35,8 +34,8 @@ func (c *sketches) lock() {
 	if c.mu.Lock(); c.layers != nil {
 		return
 	}
-	c.layers, _ = simplelru.NewLRU[string, *layer](maxSketches, nil) // only a size below 1 is an error
-	stored, _ := c.store.Sketches()                                  // they can be made again
+	c.layers = lru.NewUnlocked[string, *layer](maxSketches, nil)
+	stored, _ := c.store.Sketches() // they can be made again
 	for _, value := range stored {
 		if l := new(layer); json.Unmarshal(value, l) == nil {
 			c.layers.Add(l.Digest, l)

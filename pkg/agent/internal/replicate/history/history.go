@@ -7,9 +7,8 @@ import (
 	"log/slog"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
-
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -50,7 +49,7 @@ type History struct {
 	Existing Existing
 	Stale    wait.Notifier // the registry's content may have changed without notifications, so it must be swept
 
-	deleted  *lru.Cache[string, refs.Push] // the last reported deletion of a tag, or of "repository@digest"
+	deleted  lru.Cache[string, refs.Push] // the last reported deletion of a tag, or of "repository@digest"
 	marker   Marker
 	baseline Baseline
 }
@@ -58,7 +57,7 @@ type History struct {
 // Open returns the history of a site's registry, with what an earlier process stored.
 func Open(deps Deps) (*History, error) {
 	h := &History{Deps: deps, Stale: wait.NewNotifier()}
-	h.deleted, _ = lru.New[string, refs.Push](maxDeleted) // only a size below 1 is an error
+	h.deleted = lru.New[string, refs.Push](maxDeleted)
 	if err := h.Store.ReadValue(DistrustKey, &h.marker.distrust); err != nil {
 		return nil, err
 	}

@@ -7,9 +7,8 @@ import (
 	"sync"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
-
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
@@ -80,7 +79,7 @@ const (
 // missing login.
 type warnings struct {
 	mu   sync.Mutex
-	last *lru.Cache[string, warning] // by reason
+	last lru.Cache[string, warning] // by reason
 }
 
 // warning is the last one for a reason, and the failures since.
@@ -94,7 +93,7 @@ func (w *warnings) next(reason string, now time.Time) (others int, tell bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.last == nil {
-		w.last, _ = lru.New[string, warning](maxWarnings) // only a size below 1 is an error
+		w.last = lru.New[string, warning](maxWarnings)
 	}
 	last, ok := w.last.Get(reason)
 	if ok && now.Sub(last.at) < warnEvery {

@@ -3,10 +3,9 @@ package source
 import (
 	"sync"
 
-	"github.com/hashicorp/golang-lru/v2/simplelru"
-
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -17,7 +16,7 @@ const maxRecentRoots = 1024
 // can move more often than that while one image crosses a slow link. The zero value is ready to use.
 type recentRoots struct {
 	mu    sync.Mutex
-	roots simplelru.LRUCache[string, struct{}] // by ref and digest
+	roots lru.Cache[string, struct{}] // by ref and digest
 }
 
 // rootOf is the function rootOf, but also finds a former target that has left the history while it was being read.
@@ -29,7 +28,7 @@ func (r *recentRoots) rootOf(rec *catalogv1.Record, digest string) *catalogv1.De
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.roots == nil {
-		r.roots, _ = simplelru.NewLRU[string, struct{}](maxRecentRoots, nil) // only a size below 1 is an error
+		r.roots = lru.NewUnlocked[string, struct{}](maxRecentRoots, nil)
 	}
 	key := catalog.RefOf(rec).String() + "@" + digest
 	if root == nil && catalog.HistoryFull(rec) && r.roots.Contains(key) {

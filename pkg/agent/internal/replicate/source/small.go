@@ -9,8 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/golang-lru/v2/simplelru"
-
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -34,7 +33,7 @@ type smallBlobs struct {
 	reading wait.Locks // by key
 
 	mu    sync.Mutex
-	blobs *simplelru.LRU[string, keptBlob] // by repository and digest
+	blobs lru.Cache[string, keptBlob] // by repository and digest
 	bytes int
 }
 
@@ -58,7 +57,7 @@ func (s *smallBlobs) put(key string, content []byte) {
 	defer s.mu.Unlock()
 	if s.blobs == nil {
 		evicted := func(_ string, blob keptBlob) { s.bytes -= len(blob.content) }
-		s.blobs, _ = simplelru.NewLRU(maxSmallBlobs, evicted) // only a size below 1 is an error
+		s.blobs = lru.NewUnlocked(maxSmallBlobs, evicted)
 	}
 	s.blobs.Remove(key)
 	s.blobs.Add(key, keptBlob{content, time.Now()})

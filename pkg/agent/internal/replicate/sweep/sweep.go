@@ -12,10 +12,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/golang-lru/v2/simplelru"
-
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
@@ -160,9 +159,9 @@ type Sweeper struct {
 	// Changes is what Harbor shows of its repositories.
 	Changes changes
 	// referrers is what suggested the state of a ref's referrers when these were last asked for, if anything did.
-	referrers *simplelru.LRU[catalog.Ref, string]
+	referrers lru.Cache[catalog.Ref, string]
 	// indexes has the digest that a fallback tag showed.
-	indexes *simplelru.LRU[catalog.Ref, string]
+	indexes lru.Cache[catalog.Ref, string]
 	// calm has the sums of the repositories in which the lists showed nothing to do: see listing.
 	calm map[string]uint64
 	// swept is the revision at which the last sweep began.
@@ -212,8 +211,8 @@ const maxRemembered = 30_000
 // New returns a Sweeper that has not swept yet.
 func New(deps Deps) *Sweeper {
 	interval := deps.Config.Sweep.Interval
-	referrers, _ := simplelru.NewLRU[catalog.Ref, string](maxRemembered, nil) // only a size below 1 is an error
-	indexes, _ := simplelru.NewLRU[catalog.Ref, string](maxRemembered, nil)
+	referrers := lru.NewUnlocked[catalog.Ref, string](maxRemembered, nil)
+	indexes := lru.NewUnlocked[catalog.Ref, string](maxRemembered, nil)
 	return &Sweeper{
 		Deps: deps, Spread: interval / 2, listTimeout: min(history.ListTimeout, interval),
 		share: newShare(deps.Env, interval/2), Changes: newChanges(interval),

@@ -14,12 +14,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/golang-lru/v2/simplelru"
-
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/names/rename"
 	"github.com/fanout-io/fanout/internal/sorted"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -79,7 +78,7 @@ type Table struct {
 	pushes     map[catalog.Ref]*entry // those with an unpublished push
 	deliveries map[catalog.Ref]*running
 	// The entries with a note of each bounded kind.
-	seen, pushed, effort, lost *simplelru.LRU[catalog.Ref, struct{}]
+	seen, pushed, effort, lost lru.Cache[catalog.Ref, struct{}]
 
 	order     sorted.Set[*position] // see order.go
 	moved     []*position           // see demoteEarlierBuilds
@@ -132,9 +131,8 @@ func Open(deps Deps) (*Table, error) {
 		entries: map[catalog.Ref]*entry{}, pending: newPendingRefs(), pushes: map[catalog.Ref]*entry{},
 		shortages: map[string]Shortage{}, deliveries: map[catalog.Ref]*running{},
 	}
-	bounded := func(drop func(*entry)) *simplelru.LRU[catalog.Ref, struct{}] {
-		notes, _ := simplelru.NewLRU(maxNotes, func(ref catalog.Ref, _ struct{}) { t.editLocked(ref, drop) })
-		return notes // only a size below 1 is an error
+	bounded := func(drop func(*entry)) lru.Cache[catalog.Ref, struct{}] {
+		return lru.NewUnlocked(maxNotes, func(ref catalog.Ref, _ struct{}) { t.editLocked(ref, drop) })
 	}
 	t.seen = bounded(func(e *entry) { e.seen = nil })
 	t.pushed = bounded(func(e *entry) { e.pushed, e.clientPush, e.ownPuts = nil, nil, nil })
@@ -162,7 +160,7 @@ func (t *Table) edit(ref catalog.Ref, change func(*entry)) {
 }
 
 // note is edit for a note of a bounded kind. It drops the oldest note of that kind if there are too many.
-func (t *Table) note(kind *simplelru.LRU[catalog.Ref, struct{}], ref catalog.Ref, change func(*entry)) {
+func (t *Table) note(kind lru.Cache[catalog.Ref, struct{}], ref catalog.Ref, change func(*entry)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if _, has := kind.Get(ref); !has { // Add would drop the note that it has

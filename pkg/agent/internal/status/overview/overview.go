@@ -5,13 +5,13 @@ package overview
 import (
 	"slices"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
@@ -53,14 +53,14 @@ type Overview struct {
 	Ready route.Poller
 
 	shown  *shown
-	former *lru.Cache[catalog.Ref, []formerRecord]
+	former lru.Cache[catalog.Ref, []formerRecord]
 }
 
 // New returns the overview of a site.
 func New(deps Deps) *Overview {
 	o := &Overview{Deps: deps}
 	o.shown = newShown(o.askShown)
-	o.former, _ = lru.New[catalog.Ref, []formerRecord](maxFormerRefs) // only a size below 1 is an error
+	o.former = lru.New[catalog.Ref, []formerRecord](maxFormerRefs)
 	return o
 }
 

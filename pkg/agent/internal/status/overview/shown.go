@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
 
+	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -63,14 +63,11 @@ type shown struct {
 	turn    chan struct{} // whoever asks has it, so that the next one finds the replies
 	limit   *rate.Limiter
 	poller  route.Poller
-	replies *lru.Cache[question, reply]
+	replies lru.Cache[question, reply]
 }
 
 func newShown(ask func(ctx context.Context, group, site string, refs []string) ([]trust.Receipt, error)) *shown {
-	replies, err := lru.New[question, reply](maxShown)
-	if err != nil {
-		panic(err) // only a size below 1 is an error
-	}
+	replies := lru.New[question, reply](maxShown)
 	return &shown{ask: ask, turn: make(chan struct{}, 1), limit: rate.NewLimiter(askedPerSecond, askedBurst), replies: replies}
 }
 
