@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"github.com/distribution/distribution/v3/configuration"
-	"github.com/distribution/distribution/v3/registry/handlers"
 
+	"github.com/fanout-io/fanout/internal/distribution"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
@@ -60,7 +60,11 @@ func serveDistribution(c registryConfig) error {
 	conf.Notifications.Endpoints = []configuration.Endpoint{{
 		Name: "fanout", URL: c.Hook, Timeout: time.Second, Threshold: 5, Backoff: time.Second,
 	}}
-	s := http.Server{Addr: c.Listen, Handler: handlers.NewApp(context.Background(), conf), ReadHeaderTimeout: waitLimit}
+	handler, _, err := distribution.Start(context.Background(), conf)
+	if err != nil {
+		return err
+	}
+	s := http.Server{Addr: c.Listen, Handler: handler, ReadHeaderTimeout: waitLimit}
 	return s.ListenAndServe()
 }
 

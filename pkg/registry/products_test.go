@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/distribution/distribution/v3/configuration"
-	"github.com/distribution/distribution/v3/registry/handlers"
 
+	"github.com/fanout-io/fanout/internal/distribution"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
@@ -66,12 +66,16 @@ func serveDistribution(config string) error {
 	if err != nil {
 		return err
 	}
+	handler, _, err := distribution.Start(context.Background(), c) // it runs until the process is killed
+	if err != nil {
+		return err
+	}
 	l, err := net.Listen("tcp", c.HTTP.Addr)
 	if err != nil {
 		return err
 	}
 	fmt.Fprintln(os.Stderr, "listening on", l.Addr())
-	s := http.Server{Handler: handlers.NewApp(context.Background(), c), ReadHeaderTimeout: time.Minute}
+	s := http.Server{Handler: handler, ReadHeaderTimeout: time.Minute}
 	return s.Serve(l)
 }
 

@@ -14,18 +14,14 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"reflect"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/distribution/distribution/v3/configuration"
-	"github.com/distribution/distribution/v3/registry/handlers"
-
-	// The file-system driver registers itself when it is imported.
-	_ "github.com/distribution/distribution/v3/registry/storage/driver/filesystem"
 	"github.com/sirupsen/logrus"
 
+	"github.com/fanout-io/fanout/internal/distribution"
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/transport/halfopen"
@@ -182,10 +178,10 @@ func (e *Registry) Close() error { return errors.Join(e.inside.Close(), e.ln.Clo
 // Run serves until ctx ends, and then lets running requests finish for a few seconds. It returns nil if ctx
 // ended it.
 func (e *Registry) Run(ctx context.Context) error {
-	app, err := newApp(ctx, e)
+	app, stopApp, err := startDistribution(ctx, e)
 	if err != nil {
 		e.ln.Close()
-		return err
+		return fmt.Errorf("embedded registry: %w", err)
 	}
 	hooks := newHookSender(e.cfg, e.log)
 	hooksDone := make(chan struct{})
@@ -230,24 +226,7 @@ func (e *Registry) Run(ctx context.Context) error {
 	collecting.Wait()
 	stopHooks()
 	<-hooksDone
-	return errors.Join(err, app.Shutdown(), closeEvents(app))
-}
-
-// closeEvents ends the goroutine that distributes the events of an app. App.Shutdown leaves it running, and only an
-// unexported field refers to it.
-func closeEvents(app *handlers.App) error {
-	events := reflect.ValueOf(app).Elem().FieldByName("events")
-	if events.Kind() != reflect.Struct {
-		return nil
-	}
-	field := events.FieldByName("sink")
-	if !field.IsValid() {
-		return nil
-	}
-	if sink, ok := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().Interface().(io.Closer); ok {
-		return sink.Close()
-	}
-	return nil
+	return errors.Join(err, stopApp())
 }
 
 // listener returns the listener for clients elsewhere.
@@ -260,11 +239,8 @@ func (e *Registry) listener() net.Listener {
 	return tls.NewListener(e.ln, conf)
 }
 
-// newApp returns the handler of the distribution registry.
-//
-// It is not a method, because the compiler exports the types in the signatures of all methods. An App has a Redis
-// client, whose generic types would then be compiled again in each package that sees a Registry.
-func newApp(ctx context.Context, e *Registry) (app *handlers.App, err error) {
+// startDistribution returns the handler of the distribution registry, and a function that stops it.
+func startDistribution(ctx context.Context, e *Registry) (app http.Handler, stop func() error, err error) {
 	registerHiding()
 	conf := &configuration.Configuration{
 		Storage: configuration.Storage{
@@ -285,11 +261,5 @@ func newApp(ctx context.Context, e *Registry) (app *handlers.App, err error) {
 	// Without a rule the registry refuses all layers that name URLs, as in Windows images.
 	conf.Validation.Manifests.URLs.Allow = []string{"^https?://"}
 	conf.Validation.Manifests.Indexes.Platforms = "none" // see checkIndex
-	// The registry panics if its configuration is wrong.
-	defer func() {
-		if r := recover(); r != nil {
-			err = fmt.Errorf("embedded registry: %v", r)
-		}
-	}()
-	return handlers.NewApp(context.WithoutCancel(ctx), conf), nil
+	return distribution.Start(context.WithoutCancel(ctx), conf)
 }

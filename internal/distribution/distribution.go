@@ -1,0 +1,50 @@
+// Package distribution starts and stops the HTTP handler of the distribution registry.
+//
+// Other packages, and their tests, use it instead of the library's package handlers. A handlers.App has a Redis client, whose
+// generic types take seconds to compile in each package that sees them. So nothing that is exported here may refer to an App.
+package distribution
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"reflect"
+
+	"github.com/distribution/distribution/v3/configuration"
+	"github.com/distribution/distribution/v3/registry/handlers"
+
+	// The file-system driver registers itself when it is imported.
+	_ "github.com/distribution/distribution/v3/registry/storage/driver/filesystem"
+)
+
+// Start returns the handler of a registry. Call stop after its last request.
+func Start(ctx context.Context, conf *configuration.Configuration) (handler http.Handler, stop func() error, err error) {
+	// The registry panics if its configuration is wrong.
+	defer func() {
+		if r := recover(); r != nil {
+			err = fmt.Errorf("%v", r)
+		}
+	}()
+	app := handlers.NewApp(ctx, conf)
+	stop = func() error { return errors.Join(app.Shutdown(), closeEvents(app)) }
+	return app, stop, nil
+}
+
+// closeEvents ends the goroutine that distributes the events of an app. App.Shutdown leaves it running, and only an
+// unexported field refers to it.
+func closeEvents(app *handlers.App) error {
+	events := reflect.ValueOf(app).Elem().FieldByName("events")
+	if events.Kind() != reflect.Struct {
+		return nil
+	}
+	field := events.FieldByName("sink")
+	if !field.IsValid() {
+		return nil
+	}
+	if sink, ok := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().Interface().(io.Closer); ok {
+		return sink.Close()
+	}
+	return nil
+}
