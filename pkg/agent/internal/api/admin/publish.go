@@ -259,7 +259,7 @@ func (s *PublishHandlers) publishOnce(
 	if err != nil {
 		return nil, err
 	}
-	if done, err := s.Publisher.PublishOverwritten(ctx, ref, rec, st, observed); err != nil {
+	if done, err := s.Publisher.RecoverOverwritten(ctx, ref, rec, st, observed); err != nil {
 		return nil, err
 	} else if done {
 		return nil, causes.ErrChanged // an earlier push was published first

@@ -140,7 +140,7 @@ func (k *Keeper) carryOut(ctx context.Context, f *facts, d reconcile.Decision) e
 // republish publishes a push that a delivery has overwritten. If it can't be published, the tag is reconciled
 // as it is.
 func (k *Keeper) republish(ctx context.Context, f *facts) error {
-	done, err := k.Publisher.PublishOverwritten(ctx, f.ref, f.wanted, f.state, f.observed)
+	done, err := k.Publisher.RecoverOverwritten(ctx, f.ref, f.wanted, f.state, f.observed)
 	if err != nil {
 		k.Publisher.NoteUnread(f.ref, f.wanted, f.state, err)
 	}

@@ -82,7 +82,7 @@ type Publisher interface {
 	UnlistedReferrers(context.Context, catalog.Ref, *catalogv1.Record) ([]*catalogv1.Descriptor, error)
 
 	PublishPush(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, observed string, seen time.Time) error
-	PublishOverwritten(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) (bool, error)
+	RecoverOverwritten(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, observed string) (bool, error)
 	RecordConflict(ctx context.Context, ref catalog.Ref, wanted *catalogv1.Record, observed, reason string) error
 	NoteUnread(ref catalog.Ref, wanted *catalogv1.Record, st refs.Stored, err error)
 

@@ -16,12 +16,12 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-// PublishOverwritten publishes a push at headquarters that a delivery to the same tag has overwritten.
+// RecoverOverwritten recovers a push at headquarters that a delivery to the same tag has overwritten.
 // Registries have no compare-and-set, so a client can push between the delivery's last check and its own
 // write. The client was told that the push succeeded, and the registry's notification reports it. So every
 // acknowledged and reported push is in the catalog's history, or was replaced by a later push, or is listed as a
 // conflict. done reports whether the push was published.
-func (p *Publisher) PublishOverwritten(
+func (p *Publisher) RecoverOverwritten(
 	ctx context.Context, ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string,
 ) (done bool, err error) {
 	push, verdict := p.findOverwritten(ref, rec, st, observed)
@@ -70,7 +70,7 @@ func (p *Publisher) republish(
 	return true, nil
 }
 
-// Overwritten reports whether PublishOverwritten has something to do. It makes no request.
+// Overwritten reports whether RecoverOverwritten has something to do. It makes no request.
 func (p *Publisher) Overwritten(ref catalog.Ref, rec *catalogv1.Record, st refs.Stored, observed string) bool {
 	_, verdict := p.findOverwritten(ref, rec, st, observed)
 	return verdict.Action == reconcile.Publish || verdict.Action == reconcile.Conflict
