@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -247,7 +248,16 @@ func (sc scenario) keeps(t testing.TB, dir, boot string) {
 	defer s.Close()
 	if boot == "a" {
 		for _, blob := range whole {
-			storetest.Check(t, storetest.Disk(s.Spool()), blob.data)
+			r, err := s.Spool().Open(blob.digest)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	stream := r.Stream(storetest.Deadline(t), 0)
+	defer stream.Close()
+	if got, err := io.ReadAll(stream); err != nil || !bytes.Equal(got, blob.data) {
+		t.Fatalf("%s came back otherwise: %d of %d bytes, %v", blob.digest, len(got), len(blob.data), err)
+	}
 		}
 		if n := s.Spool().Counters().ReadBackBytes; n != 0 {
 			t.Fatalf("%d bytes of committed blobs were read back", n)
@@ -433,7 +443,16 @@ func (sc scenario) complete(t testing.TB, s *store.Store, blob sample) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	storetest.Check(t, storetest.Disk(s.Spool()), blob.data)
+	r, err := s.Spool().Open(blob.digest)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	stream := r.Stream(storetest.Deadline(t), 0)
+	defer stream.Close()
+	if got, err := io.ReadAll(stream); err != nil || !bytes.Equal(got, blob.data) {
+		t.Fatalf("%s came back otherwise: %d of %d bytes, %v", blob.digest, len(got), len(blob.data), err)
+	}
 }
 
 func (sc scenario) ingest(s *store.Store, blob sample) error {

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"hash/crc32"
 	"io"
 	"math/rand/v2"
@@ -37,12 +38,21 @@ type blob struct {
 	digest string
 }
 
+// blobDigests has the digests of earlier blobs by seed and size. Many tests use the same large ones.
+var blobDigests sync.Map
+
 func newBlob(seed uint64, size int) blob {
 	b := make([]byte, size)
 	var key [32]byte
 	key[0] = byte(seed)
 	_, _ = rand.NewChaCha8(key).Read(b)
-	return blob{b, digestOf(b)}
+	id := fmt.Sprint(seed, size)
+	digest, known := blobDigests.Load(id)
+	if !known {
+		digest = digestOf(b)
+		blobDigests.Store(id, digest)
+	}
+	return blob{b, digest.(string)}
 }
 
 func digestOf(b []byte) string {

@@ -171,12 +171,13 @@ func (s suite) blobWrongDigest(t *testing.T, c *registry.Client, repo string) {
 
 func (s suite) blobCanceled(t *testing.T, c *registry.Client, repo string) {
 	b := Bytes(rand.Uint64(), 9<<20)
+	d := registry.DigestOf(b)
 	ctx, cancel := context.WithCancelCause(t.Context())
 	why := errors.New("enough")
 	src := Arriving(b, 5<<20)
 	done := make(chan error, 1)
 	go func() {
-		_, err := c.PushBlob(ctx, repo, registry.DigestOf(b), src)
+		_, err := c.PushBlob(ctx, repo, d, src)
 		done <- err
 	}()
 	cancel(why)
@@ -186,7 +187,7 @@ func (s suite) blobCanceled(t *testing.T, c *registry.Client, repo string) {
 	}
 	src = Arriving(b, 5<<20)
 	src.Fail(why)
-	_, err = c.PushBlob(t.Context(), repo, registry.DigestOf(b), src)
+	_, err = c.PushBlob(t.Context(), repo, d, src)
 	wantIs(t, err, why)
 	if errors.Is(err, registry.ErrUnavailable) {
 		t.Fatalf("error %v blames the registry for the source", err)
