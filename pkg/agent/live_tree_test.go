@@ -117,7 +117,7 @@ func runTreeWith(t testing.TB, gates map[string]*gate, lines map[string]string, 
 		if g := gates[group]; g != nil {
 			sp.extra += fmt.Sprintf("registry: %s\n", cmp.Or(g.config, fmt.Sprintf("{type: oci, url: %q}", g.url)))
 		} else if group != "hq" {
-			sp.keys = ", gc: {interval: 200ms, grace: 3s}"
+			sp.keys = ", gc: {interval: 1s, grace: 3s}"
 		}
 		specs = append(specs, sp)
 	}

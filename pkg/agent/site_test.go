@@ -193,6 +193,7 @@ func (s *site) configure(members, parents []*site) {
 	user := envAt(s.t, s.addr(7401))
 	once := user.Transport()
 	once.DisableKeepAlives = true
+	once.DisableCompression = true // tests poll, and gzip would take longer than the answers
 	s.http = &http.Client{Transport: once}
 	client := registry.Config{URL: "http://" + s.addr(5000), Transport: once}
 	switch {
