@@ -45,21 +45,27 @@ func startWithCity(t *testing.T, members ...spec) (hq, gd, city *site) {
 	return all["hq-a"], all["gd-a"], all["sz-0"]
 }
 
-// TestFreeze_OutlivesMachines: whatever a frozen city loses, it ends up with the tags that it had, and follows the
+// TestFreeze_OutlivesMachines_Long: whatever a frozen city loses, it ends up with the tags that it had, and follows the
 // catalog again after the freeze.
-func TestFreeze_OutlivesMachines(t *testing.T) {
-	for _, c := range []frozenLoss{
+func TestFreeze_OutlivesMachines_Long(t *testing.T) {
+	losses := []frozenLoss{
 		{name: "city", frozen: frozenCity, city: true},
+		{name: "city and province", frozen: frozenCity, city: true, province: true},
+		{name: "registry", frozen: frozenCity, registry: true, members: []spec{{fake: true}}},
+	}
+	variations := []frozenLoss{
 		{name: "city that froze itself", frozen: frozenCity, itself: true, city: true},
 		{name: "city with a slow clock", frozen: frozenCity, city: true, slowClock: true},
 		{name: "city of a frozen province", frozen: "hq/gd", city: true},
 		{name: "city of a frozen tree", frozen: "hq", city: true},
 		{name: "frozen province", frozen: "hq/gd", province: true},
-		{name: "city and province", frozen: frozenCity, city: true, province: true},
 		{name: "one of three", frozen: frozenCity, city: true, members: make([]spec, 3)},
 		{name: "agent", frozen: frozenCity, city: true, members: []spec{{fake: true}}},
-		{name: "registry", frozen: frozenCity, registry: true, members: []spec{{fake: true}}},
-	} {
+	}
+	if !testing.Short() {
+		losses = append(losses, variations...)
+	}
+	for _, c := range losses {
 		t.Run(c.name, func(t *testing.T) { inWorld(t, c.run) })
 	}
 }

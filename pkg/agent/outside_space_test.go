@@ -52,27 +52,34 @@ func (s *site) doesNotFit(ref, lacks string) {
 
 // No remedy needs a person at the site, or the day between two collections.
 func TestSpace_HeadquartersFreesACity(t *testing.T) {
-	for name, remedy := range map[string]func(hq *site){
-		"keep":      func(hq *site) { hq.applyGroups(true, "{groups: [hq/c], subscribe: {keep: 2}}") },
-		"purge":     func(hq *site) { hq.purge("shop/web:1") },
-		"unpublish": func(hq *site) { hq.unpublish("shop/web:1") },
-	} {
-		subtestInWorld(t, name, func(t *testing.T) {
-			hq, city, _ := startSmallCity(t, "")
-			old := hq.deliverReleases("shop/web:1", "shop/web:2", "shop/web:3")
-			carried := meter(t, hq.linkTo(city))
-			next := hq.push("shop/web:4", image(releaseSize, 1))
-			hq.doesNotFit("shop/web:4", "2.")
-			hq.whySays("shop/web:4", "c", "MiB more", "lower subscribe.keep of hq/c")
-			city.shows("shop/pay:fix", hq.push("shop/pay:fix", image(2<<10, 1)))
-			carried(2<<10, 0)
+	freesACity(t, func(hq *site) { hq.applyGroups(true, "{groups: [hq/c], subscribe: {keep: 2}}") })
+}
 
-			remedy(hq)
-			city.shows("shop/web:4", next)
-			city.shows("shop/web:3", old[2].Manifest.Digest)
-			hq.treeSays("c", "synced")
-		})
-	}
+func TestSpace_PurgeFreesACity(t *testing.T) {
+	freesACity(t, func(hq *site) { hq.purge("shop/web:1") })
+}
+
+func TestSpace_UnpublishFreesACity(t *testing.T) {
+	freesACity(t, func(hq *site) { hq.unpublish("shop/web:1") })
+}
+
+// freesACity checks that an image that does not fit into a city arrives after a remedy at headquarters.
+func freesACity(t *testing.T, remedy func(hq *site)) {
+	inWorld(t, func(t *testing.T) {
+		hq, city, _ := startSmallCity(t, "")
+		old := hq.deliverReleases("shop/web:1", "shop/web:2", "shop/web:3")
+		carried := meter(t, hq.linkTo(city))
+		next := hq.push("shop/web:4", image(releaseSize, 1))
+		hq.doesNotFit("shop/web:4", "2.")
+		hq.whySays("shop/web:4", "c", "MiB more", "lower subscribe.keep of hq/c")
+		city.shows("shop/pay:fix", hq.push("shop/pay:fix", image(2<<10, 1)))
+		carried(2<<10, 0)
+
+		remedy(hq)
+		city.shows("shop/web:4", next)
+		city.shows("shop/web:3", old[2].Manifest.Digest)
+		hq.treeSays("c", "synced")
+	})
 }
 
 func TestSpace_UndoFetchesWhatGaveWay(t *testing.T) {
