@@ -248,16 +248,7 @@ func (sc scenario) keeps(t testing.TB, dir, boot string) {
 	defer s.Close()
 	if boot == "a" {
 		for _, blob := range whole {
-			r, err := s.Spool().Open(blob.digest)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer r.Close()
-	stream := r.Stream(storetest.Deadline(t), 0)
-	defer stream.Close()
-	if got, err := io.ReadAll(stream); err != nil || !bytes.Equal(got, blob.data) {
-		t.Fatalf("%s came back otherwise: %d of %d bytes, %v", blob.digest, len(got), len(blob.data), err)
-	}
+			blob.checkIn(t, s.Spool())
 		}
 		if n := s.Spool().Counters().ReadBackBytes; n != 0 {
 			t.Fatalf("%d bytes of committed blobs were read back", n)
@@ -443,15 +434,21 @@ func (sc scenario) complete(t testing.TB, s *store.Store, blob sample) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := s.Spool().Open(blob.digest)
+	blob.checkIn(t, s.Spool())
+}
+
+// checkIn checks that the spool has the whole blob. Unlike storetest.Check, it does not compute the digest again.
+func (blob sample) checkIn(t testing.TB, sp *store.Spool) {
+	t.Helper()
+	r, err := sp.Open(blob.digest)
 	if err != nil {
-		t.Fatal(err)
+		t.Fatalf("Open: %v", err)
 	}
 	defer r.Close()
 	stream := r.Stream(storetest.Deadline(t), 0)
 	defer stream.Close()
 	if got, err := io.ReadAll(stream); err != nil || !bytes.Equal(got, blob.data) {
-		t.Fatalf("%s came back otherwise: %d of %d bytes, %v", blob.digest, len(got), len(blob.data), err)
+		t.Fatalf("%s has other content: read %d of %d bytes, %v", blob.digest, len(got), len(blob.data), err)
 	}
 }
 
