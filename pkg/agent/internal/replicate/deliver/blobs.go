@@ -202,6 +202,7 @@ func (u *upload) Wait(ctx context.Context, off int64) (int64, error) {
 	n, err := blob.Wait(ctx, off)
 	if err == nil {
 		u.arrived.upTo(off + n)
+		u.arrived.d.site.Disk.NoteArrival(u.req.Digest)
 	}
 	return n, err
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
@@ -23,7 +24,11 @@ type Claim struct {
 type claimedBlob struct {
 	claims             int
 	granted, unwritten int64
+	advanced           time.Time // when it was claimed, or last got more bytes
 }
+
+// stalledAfter is the time without new bytes after which a blob is not worth waiting for.
+const stalledAfter = 10 * time.Second
 
 // Claim reserves space until the caller calls release, or the claim is revoked. If the blobs can't be made to fit, the
 // error is a *causes.NoRoomError.
@@ -60,7 +65,7 @@ func (d *Disk) tryClaim(c *Claim) (lack int64) {
 	d.claims[c] = true
 	for digest, bytes := range c.Missing {
 		if d.blobs[digest] == nil {
-			d.blobs[digest] = &claimedBlob{granted: bytes, unwritten: bytes}
+			d.blobs[digest] = &claimedBlob{granted: bytes, unwritten: bytes, advanced: time.Now()}
 			d.claimed.Add(bytes)
 		}
 		d.blobs[digest].claims++
@@ -108,6 +113,33 @@ func (c *Claim) outranks(other *Claim) bool {
 	return own.Priority > theirs.Priority || own.Priority == theirs.Priority && own.Left < theirs.Left/2
 }
 
+// bytesAhead returns the size of the unfinished blobs for which a claim can wait: those of the deliveries that it does
+// not outrank. A push or an import has no rank. It would fail instead of trying again, so it waits for nothing.
+func (d *Disk) bytesAhead(c *Claim) (bytes int64) {
+	if c.Rank == nil {
+		return 0
+	}
+	ahead := map[string]int64{}
+	for _, other := range d.allClaims() { // Rank takes other locks
+		if other.Rank != nil && !c.outranks(other) {
+			maps.Copy(ahead, other.Missing)
+		}
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	arriving := false // one is enough, since blobs take turns on the link
+	for digest := range ahead {
+		if b := d.blobs[digest]; b != nil && b.unwritten > 0 {
+			bytes += b.granted
+			arriving = arriving || time.Since(b.advanced) < stalledAfter
+		}
+	}
+	if !arriving { // a broken image must hold up no other
+		return 0
+	}
+	return bytes
+}
+
 // preempt revokes claims that c outranks until some bytes are free, and reports whether it has revoked any. It revokes none
 // if all of them and the busy bytes of the spool would be too little.
 func (d *Disk) preempt(c *Claim, bytes, busy int64) bool {
@@ -143,6 +175,18 @@ func (d *Disk) preempt(c *Claim, bytes, busy int64) bool {
 		}
 	}
 	return true
+}
+
+// NoteArrival notes that bytes of a claimed blob have reached the site. On a slow link, they are written much later.
+func (d *Disk) NoteArrival(digest string) {
+	if d == nil {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if b := d.blobs[digest]; b != nil {
+		b.advanced = time.Now()
+	}
 }
 
 // Progress notes how many bytes of a claimed blob are still to be written. The others show in the free space.

@@ -15,6 +15,14 @@ type sacrifice struct {
 	previousUntil time.Time // the previous images that tags have left until then
 }
 
+// removesImages reports whether more goes than blobs of the spool.
+func (s sacrifice) removesImages() bool { return s.undo || !s.previousUntil.IsZero() }
+
+// removesMoreImagesThan compares two results of choose.
+func (s sacrifice) removesMoreImagesThan(other sacrifice) bool {
+	return (s.undo && !other.undo) || s.previousUntil.After(other.previousUntil)
+}
+
 // choose returns the least that frees some bytes, beginning with what is easiest to replace. If everything together is too
 // little, it gives up nothing, and returns how many bytes would still be missing.
 func choose(lack, idleSpool int64, r registry.Reclaimable) (s sacrifice, missing int64) {

@@ -69,8 +69,13 @@ func (d *Disk) reclaimFor(ctx context.Context, c *Claim, try func() int64, waite
 	} else if missing > 0 {
 		return false, &causes.NoRoomError{Lacks: missing, InTransit: true}
 	}
+	// The deliveries that come first will leave the spool. No image is removed for the space that they take there.
+	passing := min(busy, d.bytesAhead(c))
+	if later, _ := choose(lack-passing, idle, r); s.removesMoreImagesThan(later) {
+		return false, &causes.NoRoomError{Lacks: lack, InTransit: true}
+	}
 	d.Spool.Shrink(s.spool)
-	if s.undo || !s.previousUntil.IsZero() {
+	if s.removesImages() {
 		d.Logger.Info("untagged images are removed early to make room")
 		d.collect(ctx, s)
 	}
