@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -53,6 +54,41 @@ func (s *site) shutByDay(group string, days int) {
 	time.Sleep(time.Until(first))
 }
 
+// dailyBuild is one of the builds of a day.
+type dailyBuild struct{ day, number int }
+
+// promotedBuild is the number of the build that becomes the release of its day.
+const promotedBuild = 1
+
+func (b dailyBuild) ref() string { return fmt.Sprintf("shop/web:%d.%d", b.day, b.number) }
+
+// checkBuilds checks which images the site stores after a night, and returns their number. That number is not the same in
+// each run: a release takes the space of a previous image if other builds have reached the spool before it.
+func (s *site) checkBuilds(images map[dailyBuild]registrytest.Image, today, holdDays, builds int) (count int64) {
+	s.t.Helper()
+	const keep, rollbacks = 3, 3
+	firstHoldsEnded := today > holdDays+1 // until then, the disk may have room for garbage
+	for b, img := range images {
+		age := today - b.day
+		isNewest := age == 0 && b.number >= builds-keep
+		isRecentRelease := b.number == promotedBuild && age <= holdDays+1
+		mustStay := isNewest || (isRecentRelease && age <= rollbacks)
+		mustGo := firstHoldsEnded && !isNewest && !isRecentRelease
+
+		stored := s.stores(img)
+		if stored {
+			count++
+		}
+		if mustStay && !stored {
+			s.t.Errorf("night %d: %s is missing", today, b.ref())
+		}
+		if mustGo && stored {
+			s.t.Errorf("night %d: %s is still stored", today, b.ref())
+		}
+	}
+	return count
+}
+
 // The tree has the shape of the reference tree in package integration, and the settings of deploy/fabric. A city has a small
 // disk, and a link that is shut by day. Each day brings twenty builds, of which an early one is promoted.
 func TestSpace_ManyBuilds_Long(t *testing.T) {
@@ -86,8 +122,14 @@ func TestSpace_ManyBuilds_Long(t *testing.T) {
 		hq.setPolicy(&catalogv1.Policy{Name: "shop", Repositories: []string{"shop/**"}, Delivery: "staged"})
 		waves := []string{"{name: south, groups: ['hq/guangdong/**'], soak: 5s}", "{name: rest, groups: ['**']}"}
 
-		live := hq.push("shop/web:0.0", image(buildSize, 1))
-		hq.promote("shop/web:0.0", "live", waves...).ends("succeeded")
+		images := map[dailyBuild]registrytest.Image{}
+		push := func(b dailyBuild) string {
+			images[b] = image(buildSize, 1)
+			return hq.push(b.ref(), images[b])
+		}
+		first := dailyBuild{day: 0, number: promotedBuild}
+		live := push(first)
+		hq.promote(first.ref(), "live", waves...).ends("succeeded")
 		pulls := 0
 		stopPulls := wait.Repeat(t.Context(), 3*time.Second, func() {
 			pulls++
@@ -98,16 +140,16 @@ func TestSpace_ManyBuilds_Long(t *testing.T) {
 		defer stopPulls()
 
 		hq.shutByDay(city.group, days)
-		var use []int64 // in KiB, at the end of each night
+		var use, overhead []int64 // in KiB, at the end of each night; the overhead is the use without the layers
 		for day := range days {
 			morning, before := time.Now(), live
 			var rollout startedRollout
 			for build := range builds {
 				time.Sleep(2 * time.Second)
-				ref := fmt.Sprintf("shop/web:%d.%d", day+1, build)
-				digest := hq.push(ref, image(buildSize, 1))
-				if build == 1 {
-					live, rollout = digest, hq.promote(ref, "live", waves...)
+				b := dailyBuild{day: day + 1, number: build}
+				digest := push(b)
+				if build == promotedBuild {
+					live, rollout = digest, hq.promote(b.ref(), "live", waves...)
 				}
 			}
 			if city.digestOf("shop/web:live") != before {
@@ -119,11 +161,13 @@ func TestSpace_ManyBuilds_Long(t *testing.T) {
 			hq.treeSays(city.name, "synced")
 			used, _ := d.measure()
 			use = append(use, used>>10)
+			stored := city.checkBuilds(images, day+1, holdDays, builds)
+			overhead = append(overhead, (used-stored*buildSize)>>10)
 		}
 		stopPulls()
 		t.Logf("%d pulls; KiB in use after each night: %v; peak %d of %d", pulls, use, d.peak>>10, size>>10)
-		if grown := use[days-1] - slices.Max(use[:holdDays+1]); grown<<10 > buildSize {
-			t.Errorf("the use has grown by %d KiB after the first holds had ended", grown)
+		if grown := overhead[days-1] - slices.Max(overhead[:holdDays+1]); grown<<10 > buildSize {
+			t.Errorf("the overhead has grown by %d KiB after the first holds had ended", grown)
 		}
 		d.keptReserve(t)
 	})
