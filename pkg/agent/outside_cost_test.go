@@ -9,6 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
@@ -56,6 +57,7 @@ func testCostOfSmallImage(t *testing.T, mbit int) {
 	takeCost := func(name string) (cost imageCost) {
 		for _, r := range sites[name].faulty.Requests() {
 			switch {
+			case r.UserAgent != registry.HarborUserAgent: // the test has sent it, not the agent
 			case strings.HasPrefix(r.Path, "/v2/shop/web/blobs/"):
 				cost.blobRequests++
 			case strings.HasPrefix(r.Path, "/v2/shop/web/manifests/"), strings.HasPrefix(r.Path, "/v2/shop/web/referrers/"):
@@ -71,10 +73,11 @@ func testCostOfSmallImage(t *testing.T, mbit int) {
 	base := registrytest.Bytes(1, 4*mib)
 	for v := range uint64(8) {
 		ref := fmt.Sprint("shop/web:", v)
-		digest := hq.push(ref, registrytest.NewImage(v, base, registrytest.Bytes(v+10, 200<<10)))
+		// The count starts before the push, since the webhook can reach the agent before the push returns.
 		for name := range sites {
 			takeCost(name)
 		}
+		digest := hq.push(ref, registrytest.NewImage(v, base, registrytest.Bytes(v+10, 200<<10)))
 		time.Sleep(4 * time.Second)
 		for name, s := range sites {
 			cost := takeCost(name)
