@@ -244,9 +244,19 @@ func testWhyContentFirst(t *testing.T) {
 func TestWhy_Waits(t *testing.T) { inWorld(t, testWhyWaits) }
 
 func testWhyWaits(t *testing.T) {
-	sites := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
+	g := newGate(t, embeddedRegistry(t))
+	sites := runTree(t, map[string]*gate{"hq/gd/sz": g}, "hq", "hq/gd", "hq/gd/sz")
 	hq, gd, sz := sites["hq"], sites["hq/gd"], sites["hq/gd/sz"]
+
+	// The city waits for the province. Otherwise its requests could fill the province's spool first, and a receipt does
+	// not count what the spool has already.
+	hung := make(chan struct{})
+	let := sync.OnceFunc(func() { close(hung) })
+	t.Cleanup(let)
+	g.refuses(func(*http.Request) bool { <-hung; return false })
 	digest := hq.push("app/web:1")
+	gd.shows("app/web:1", digest)
+	let()
 	for _, l := range []*live{gd, sz} {
 		l.shows("app/web:1", digest)
 		l.state("app/web:1", "")
