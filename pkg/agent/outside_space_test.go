@@ -167,22 +167,30 @@ func TestSpace_DeliveriesAtOnce(t *testing.T) {
 
 // A layer takes space once in the spool and once in the registry, however many refs wait for it.
 func TestSpace_SharedLayerIsUploadedOnce(t *testing.T) {
-	inWorld(t, func(t *testing.T) {
-		hq, city, d := startSmallCity(t, "")
-		hq.linkTo(city).Shape(10*world.Mbit, time.Millisecond)
-		img, refs := image(releaseSize, 1), []string{"shop/web:1", "shop/web:main", "shop/pay:1"}
-		for _, ref := range refs {
-			hq.push(ref, img)
-		}
-		for _, ref := range refs {
-			city.shows(ref, img.Manifest.Digest)
-		}
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		if d.peak > 2*releaseSize+mib {
-			t.Errorf("%d bytes were used for a layer of %d", d.peak, releaseSize)
-		}
-	})
+	for name, refs := range map[string][]string{
+		"one repository":   {"shop/web:1", "shop/web:main"},
+		"two repositories": {"shop/web:1", "shop/web:main", "shop/pay:1"},
+	} {
+		subtestInWorld(t, name, func(t *testing.T) {
+			hq, city, d := startSmallCity(t, "")
+			hq.linkTo(city).Shape(10*world.Mbit, time.Millisecond)
+			img := image(releaseSize, 1)
+			for _, ref := range refs {
+				hq.push(ref, img)
+			}
+			for _, ref := range refs {
+				city.shows(ref, img.Manifest.Digest)
+			}
+			if uploaded := d.uploaded.Load(); uploaded < releaseSize || uploaded > releaseSize+mib {
+				t.Errorf("%d bytes were uploaded for a layer of %d", uploaded, releaseSize)
+			}
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			if d.peak > 2*releaseSize+mib {
+				t.Errorf("%d bytes were used for a layer of %d", d.peak, releaseSize)
+			}
+		})
+	}
 }
 
 // A slow image with two tags has claimed most of an empty disk.

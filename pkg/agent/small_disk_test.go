@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -22,6 +23,7 @@ type smallDisk struct {
 	dir        string
 	size       int64
 	used, peak int64
+	uploaded   atomic.Int64 // bytes that were sent to the registry
 }
 
 // growsAFile matches the operations that fail on a full disk.
@@ -45,6 +47,7 @@ func (d *smallDisk) mount(cfg *config.Config, e *env.Env) {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			next.ServeHTTP(w, r)
 			if r.Method == http.MethodPut || r.Method == http.MethodPatch {
+				d.uploaded.Add(r.ContentLength)
 				d.measure()
 			}
 		})

@@ -109,7 +109,9 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 			from, err = d.site.Store.BlobRepositories(s.Digest) // another delivery may have put it since the plan
 		}
 	}
-	if err == nil {
+	// If that was another tag of this repository, there is nothing left to mount or to upload.
+	inRepository := slices.Contains(from, d.site.Store.Name(d.repo))
+	if err == nil && !inRepository {
 		mounted, err = d.site.Registry.PushBlob(ctx, d.repo, s.Digest, up, from...)
 	}
 	if large := new(source.TooLargeError); errors.As(err, &large) {
