@@ -109,7 +109,7 @@ func (d *delivery) pushBlob(ctx context.Context, s reconcile.Step, span *tracing
 			from, err = d.site.Store.BlobRepositories(s.Digest) // another delivery may have put it since the plan
 		}
 	}
-	// If that was another tag of this repository, there is nothing left to mount or to upload.
+	// If another tag of this repository has brought the blob meanwhile, there is nothing left to mount or to upload.
 	inRepository := slices.Contains(from, d.site.Store.Name(d.repo))
 	if err == nil && !inRepository {
 		mounted, err = d.site.Registry.PushBlob(ctx, d.repo, s.Digest, up, from...)
