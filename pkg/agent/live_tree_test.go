@@ -88,6 +88,20 @@ func (g *gate) refuses(f func(*http.Request) bool) {
 	g.refuse = f
 }
 
+// blocks makes the matching requests wait until release is called, or the test ends.
+func (g *gate) blocks(t testing.TB, match func(*http.Request) bool) (release func()) {
+	released := make(chan struct{})
+	release = sync.OnceFunc(func() { close(released) })
+	t.Cleanup(release)
+	g.refuses(func(r *http.Request) bool {
+		if match(r) {
+			<-released
+		}
+		return false
+	})
+	return release
+}
+
 // wrote returns the writes since the last call, except those of the marker.
 func (g *gate) wrote() (out []string) {
 	g.mu.Lock()

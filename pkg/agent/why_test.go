@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -188,10 +187,7 @@ func testWhyRegistryHangs(t *testing.T) {
 	g := newGate(t, "http://"+oci.reg)
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
-	hung := make(chan struct{})
-	let := sync.OnceFunc(func() { close(hung) })
-	t.Cleanup(let)
-	g.refuses(func(*http.Request) bool { <-hung; return false })
+	let := g.blocks(t, func(*http.Request) bool { return true })
 	digest := hq.push("app/web:1")
 	hq.state("app/web:1", "")
 	gd.state("app/web:1", "waiting")
@@ -214,14 +210,8 @@ func TestWhy_ContentFirst(t *testing.T) { inWorld(t, testWhyContentFirst) }
 func testWhyContentFirst(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
-	hung := make(chan struct{})
-	let := sync.OnceFunc(func() { close(hung) })
-	t.Cleanup(let)
-	g.refuses(func(r *http.Request) bool {
-		if r.Method != http.MethodGet && r.Method != http.MethodHead && strings.Contains(r.URL.Path, "/prod/web/") {
-			<-hung
-		}
-		return false
+	let := g.blocks(t, func(r *http.Request) bool {
+		return r.Method != http.MethodGet && r.Method != http.MethodHead && strings.Contains(r.URL.Path, "/prod/web/")
 	})
 	hq := tree["hq"]
 	hq.stage("prod/**")
@@ -250,10 +240,7 @@ func testWhyWaits(t *testing.T) {
 
 	// The city waits for the province. Otherwise its requests could fill the province's spool first, and a receipt does
 	// not count what the spool has already.
-	hung := make(chan struct{})
-	let := sync.OnceFunc(func() { close(hung) })
-	t.Cleanup(let)
-	g.refuses(func(*http.Request) bool { <-hung; return false })
+	let := g.blocks(t, func(*http.Request) bool { return true })
 	digest := hq.push("app/web:1")
 	gd.shows("app/web:1", digest)
 	let()
