@@ -31,6 +31,7 @@ type promotion struct {
 	req               *adminv1.StartRolloutRequest
 	plan              string
 	yes, wait, schema bool
+	skipOffline       bool
 }
 
 func (a *app) promoteCommand() *cobra.Command {
@@ -61,7 +62,8 @@ part of that trace.
 
 Exit codes with --wait: 0 succeeded; 1 failed, aborted or rolled back; 3 succeeded, except for
 groups that were offline, skipped or failed; 5 timed out (--timeout), and the rollout continues.
-If the images were promoted before, and a site refuses one now or has failed, the exit code is 3.`,
+If the images were promoted before, and a site refuses one now or has failed, the exit code is 3.
+With --skip-offline, offline sites are named, and are no reason for exit code 3.`,
 		Example: `  fanoutctl promote prod/web:2.0 --plan prod.yaml --dry-run
   fanoutctl promote prod/web:2.0 prod/api:2.0 --plan prod.yaml --yes --wait
   fanoutctl promote team/web:2.0 --as stable
@@ -92,6 +94,7 @@ If the images were promoted before, and a site refuses one now or has failed, th
 	f.BoolVar(&p.yes, "yes", false, "start the rollout without asking for confirmation")
 	f.BoolVar(&p.wait, "wait", false, "return when the rollout has ended")
 	f.BoolVar(&p.req.Supersede, "supersede", false, "replace active rollouts of these refs")
+	skipOfflineFlag(cmd, p)
 	despiteRollback(cmd, p.req)
 	urgentFlag(cmd, &p.req.Urgent)
 	a.foldFlag(cmd, "list every ref, group and site in the preview")
@@ -187,6 +190,9 @@ func (a *app) readInput(name string) ([]byte, error) {
 }
 
 func (a *app) promote(ctx context.Context, p *promotion) error {
+	if p.skipOffline && !p.wait {
+		return wrongUsage("--skip-offline requires --wait", "Add --wait. The plan says what a rollout does about offline groups.")
+	}
 	p.req.AcceptRunning = p.wait
 	return a.talk(ctx, func(ctx context.Context, c *client.Client) error {
 		table := a.flags.output == "table"
@@ -198,7 +204,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 				return err
 			}
 			if look.GetExisting() {
-				return a.continueRelease(ctx, c, p, look)
+				return a.skipOffline(ctx, c, p, look, a.continueRelease(ctx, c, p, look))
 			}
 			now := time.Now()
 			doc := view.PromotionOf(look, true, &now)
@@ -234,7 +240,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			return err
 		}
 		if r.GetExisting() {
-			return a.continueRelease(ctx, c, p, r)
+			return a.skipOffline(ctx, c, p, r, a.continueRelease(ctx, c, p, r))
 		}
 		now := time.Now()
 		doc := view.PromotionOf(r, false, &now)
@@ -249,7 +255,7 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 			return a.print(doc)
 		}
 		fmt.Fprintf(a.stderr, "Rollout %s has started.\n", screen.Clean(doc.ID))
-		return a.follow(ctx, c, doc.ID, awaitSuccess)
+		return a.skipOffline(ctx, c, p, r, a.follow(ctx, c, doc.ID, awaitSuccess))
 	})
 }
 

@@ -41,6 +41,9 @@ left out; they still get the image. With both --skip-offline and --min, all site
 must have the image, and they must be at least that many. In a staged repository, add --staged to
 wait for the content instead of the tag. docs/pipelines.md has complete jobs.
 
+With --skip-offline, a site below that keeps the whole image counts as a copy in place of an offline
+registry of headquarters. The output names it. If there is no such site, the exit code is 1.
+
 Progress is written to stderr and results to stdout, in the order of the arguments. JSON output
 has one line for each ref.
 
@@ -309,6 +312,7 @@ func (a *app) printPublished(ref string, p published, notes string) error {
 	}
 	if p.goal != nil {
 		doc.Wait = waitOf(p.goal)
+		doc.Wait.CopiesBelow = p.last.GetCopiesBelow()
 	}
 	if a.flags.output == "table" {
 		doc.Message = notes
@@ -387,7 +391,8 @@ func (p published) verdict(ref string, wait bool) (code int, text, hint string) 
 	case p.last.GetRevision() == 0:
 		return exitTimeout, "timed out before the image was published", "It may still be published; to check, run: fanoutctl where " + ref
 	case !wait || p.goal != nil:
-		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters", p.last.GetRevision(), p.last.GetCopies(), view.Plural(int(p.last.GetCopiesWanted()), "copy", "copies")), where
+		return exitTimeout, fmt.Sprintf("published as revision %d, but timed out with %d of %s at headquarters (publish.copies)",
+			p.last.GetRevision(), p.last.GetCopies(), view.Plural(int(p.last.GetCopiesWanted()), "copy", "copies")), where
 	case t.onlyRetries():
 		return exitPartial, some + t.rest() + "; failed sites are retried", where
 	case t.Sites > 0 && t.Complete() && p.last.GetSitesWanted() == 0:

@@ -24,7 +24,7 @@ func TestPublish_Goal(t *testing.T) {
 	server := onSocket(t, &fake{tree: treeOnce(groups...), publish: func(r *publishRequest, s publishStream) error {
 		called.Store(true)
 		last := step(r, 2, true)
-		last.Where = sites
+		last.Where, last.CopiesBelow = sites, []string{"s20"}
 		return send(s, step(r, 2, false), last)
 	}})
 	for _, tc := range []struct {
@@ -33,7 +33,8 @@ func TestPublish_Goal(t *testing.T) {
 		text string
 	}{
 		{"--skip-offline", exitOK, "318 of 330 sites ready\n  Left out (offline): s0, s1, s2, s3, s4, s5, s6, s7, s8, s9 and 2 more\n"},
-		{"--skip-offline -o json", exitOK, `"s11"],"otherGroups":[]`},
+		{"--skip-offline -o json", exitOK, `"s11"],"otherGroups":[],"copiesBelow":["s20"]`},
+		{"--skip-offline", exitOK, "Counted as a copy below headquarters: s20\n"},
 		{"--min 95%", exitOK, "(not ready): s0"},
 		{"--min 318", exitOK, "too old"}, // the fake does not set sites_wanted
 		{"--group hq/g{20,21}", exitOK, "(other groups): s0"},

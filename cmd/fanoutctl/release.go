@@ -57,7 +57,7 @@ was aborted or rolled back: for that, use --again.
 
 Exit codes: 0 started, continues, or succeeded before; 1 failed, aborted or rolled back. With --wait:
 3 succeeded, except for groups that were offline, skipped or failed; 5 timed out (--timeout), and the
-rollout continues.`,
+rollout continues. With --skip-offline, offline sites are named, and are no reason for exit code 3.`,
 		Example: `  fanoutctl release apply -f shop.yaml
   fanoutctl release apply -f shop.yaml --yes --wait --timeout 2h`,
 		Args:              noArgs,
@@ -79,6 +79,7 @@ rollout continues.`,
 	f.BoolVar(&p.wait, "wait", false, "return when the rollout has ended")
 	f.BoolVar(&p.req.Supersede, "supersede", false, "replace the active rollout of this product, and those of the same refs")
 	f.BoolVar(&p.req.Again, "again", false, againHelp)
+	skipOfflineFlag(cmd, p)
 	despiteRollback(cmd, p.req)
 	urgentFlag(cmd, &p.req.Urgent)
 	a.foldFlag(cmd, "list every ref, group and site in the preview")

@@ -183,6 +183,7 @@ type Agent struct {
 	issuer           *issuer.Service
 	links            *traffic.Site
 	health           *report.Health
+	balancer         *balancerReadiness
 	doctor           *diagnose.Doctor
 	expiry           *expiry.Collector
 	admin            *admin.Server // for the agent itself, without a guard

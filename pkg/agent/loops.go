@@ -38,6 +38,9 @@ func (a *Agent) loops() []loop {
 		loops = append(loops, a.monitor.Run, a.sweeper.Run, a.sweeper.WatchRecent, a.history.KeepMarker, a.webhooks.Run,
 			a.auditor.ScrubForever, a.health.WatchAccount, a.projects.Run)
 	}
+	if a.Registry != nil {
+		loops = append(loops, a.compareForBalancer)
+	}
 	if r := a.embedded.readiness; r != nil && !r.alone {
 		loops = append(loops, a.awaitCatchUp)
 	}

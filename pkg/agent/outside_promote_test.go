@@ -345,7 +345,7 @@ func testPromoteGates(t *testing.T) {
 	hq.shows("app/web:no", digest)
 }
 
-func isCode(t *testing.T, what string, err error, want codes.Code) {
+func isCode(t testing.TB, what string, err error, want codes.Code) {
 	t.Helper()
 	if status.Code(err) != want {
 		t.Errorf("%s: %v, want %s", what, err, want)

@@ -36,6 +36,7 @@ import (
 // build creates the parts of the agent. Each gets what it needs when it is created, and needs only parts before
 // it. The methods of Agent that a library gets handle what comes in, which begins with Run.
 func (a *Agent) build() error {
+	a.balancer = newBalancerReadiness()
 	if err := a.openState(); err != nil {
 		return err
 	}
@@ -121,7 +122,7 @@ func (a *Agent) buildHistory() (err error) {
 	}
 	a.history, err = history.Open(history.Deps{
 		Config: a.Config, Env: a.env, Registry: a.registry, Store: a.Store, Desired: a.desired, Refs: a.refs, Watch: a.Node.Watch,
-		NoteMissing: a.explainer.NoteMissing, Lost: a.sharing.Forget, Report: a.report, Events: a.Events, Logger: a.Logger,
+		NoteMissing: a.explainer.NoteMissing, Lost: a.registryMayHaveChanged, Report: a.report, Events: a.Events, Logger: a.Logger,
 	})
 	a.overview = overview.New(overview.Deps{
 		Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,
@@ -227,9 +228,15 @@ func (a *Agent) isResumable(repo, id string) bool {
 	return err != nil || wanted[digest]
 }
 
+// registryMayHaveChanged discards what was concluded from the registry's content before an outage or a loss.
+func (a *Agent) registryMayHaveChanged() {
+	a.sharing.Forget()
+	a.balancer.noteAbsence()
+}
+
 // registryIsBack resumes the work after an outage, in which the registry may have changed in any way.
 func (a *Agent) registryIsBack() {
-	a.sharing.Forget()
+	a.registryMayHaveChanged()
 	a.refs.Rejoin()
 	a.queue.Hurry()
 	a.queue.Wake(queue.Registry)
@@ -245,7 +252,7 @@ func (a *Agent) buildReports() error {
 		Refs: a.refs, Checks: a.Checks, Existing: &a.history.Existing, Explainer: a.explainer, Changed: a.report,
 		Sweeper: a.sweeper, Faults: a.faults, Issuer: a.issuer, Purger: a.purger, Throttle: a.throttle,
 		Expiring: report.Expiring{Certificates: certificates, Harbor: a.webhooks.Harbor, NoteRobot: a.harborGuard.NoteOwnRobot},
-		Projects: a.projects.Last, Pull: a.pullState, Logger: a.Logger,
+		Projects: a.projects.Last, Pull: a.pullState, CatchingUp: a.balancer.catchingUp, Logger: a.Logger,
 	}
 	measures := &report.Measures{
 		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Refs: a.refs,

@@ -85,7 +85,7 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 	server := func(base *admin.Base) *admin.Server {
 		groups := &admin.GroupHandlers{Base: base, Publisher: a.publisher}
 		publishing := &admin.PublishHandlers{
-			Base: base, Registry: a.registry, Desired: a.desired, Refs: a.refs, Queue: a.queue,
+			Base: base, Registry: a.registry, Checks: a.Checks, Desired: a.desired, Refs: a.refs, Queue: a.queue,
 			Content: a.content, History: a.history, Pins: a.pins, Publisher: a.publisher,
 			Groups: groups, Explainer: a.explainer, Tracer: a.spans(),
 		}

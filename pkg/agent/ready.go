@@ -163,6 +163,10 @@ func (a *Agent) hasReported() bool {
 
 // ready answers /readyz: whether the agent can work, and with ?verbose also the result of each check.
 func (a *Agent) ready(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Query().Get("for") == "balancer" {
+		a.readyForBalancer(w, r)
+		return
+	}
 	checks := a.checks()
 	status := http.StatusOK
 	if !isReady(checks) {

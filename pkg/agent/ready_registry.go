@@ -34,7 +34,7 @@ const (
 	compareSoon  = 100 * time.Millisecond
 )
 
-// registryReadiness decides whether a load balancer should send clients to the embedded registry: /readyz?for=registry.
+// registryReadiness decides whether Kubernetes should send clients to the embedded registry: /readyz?for=registry.
 //
 // The only member of a group is always ready. One of several is ready once it has rejoined its group and caught up with
 // the other members, and then for as long as its process runs. Kubernetes restarts the next pod when this one is ready.
@@ -113,27 +113,40 @@ func (a *Agent) compareWithMembers(ctx context.Context) (ahead string, known boo
 	}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	tree, err := a.treeAtLeader(ctx)
-	if err != nil || len(tree.GetGroups()) == 0 {
-		return "", false
-	}
-	return memberAhead(tree.GetGroups()[0].GetMembers(), a.Config.Site)
+	return memberAhead(a.membersAtLeader(ctx), a.Config.Site)
 }
 
-// treeAtLeader returns the tree that begins with this site's group. Only the leader has the reports of all members.
+// membersAtLeader returns the members of this site's group, or nil if no leader answers. Only the leader has the reports
+// of all members.
+func (a *Agent) membersAtLeader(ctx context.Context) []*adminv1.TreeMember {
+	tree, err := a.treeAtLeader(ctx)
+	if err != nil || tree.GetNoRoot() != "" || len(tree.GetGroups()) == 0 {
+		return nil
+	}
+	return tree.GetGroups()[0].GetMembers()
+}
+
+// treeAtLeader returns a tree that begins with this site's group.
 func (a *Agent) treeAtLeader(ctx context.Context) (*adminv1.TreeResponse, error) {
 	leader, err := a.router.Root(ctx, route.Call{})
 	if err != nil {
 		return nil, err
 	}
 	if leader == nil {
-		return a.overview.Tree(a.Config.Group), nil
+		return a.overview.Members(), nil
 	}
-	stream, err := leader.Tree(peers.OnBehalf(ctx, access.Local), &adminv1.TreeRequest{Group: a.Config.Group})
+	req := &adminv1.TreeRequest{Group: a.Config.Group, MembersOnly: true}
+	stream, err := leader.Tree(peers.OnBehalf(ctx, access.Local), req)
 	if err != nil {
 		return nil, err
 	}
 	return stream.Recv()
+}
+
+// canServe reports whether the leader knows that a member has a registry that answers.
+func canServe(m *adminv1.TreeMember) bool {
+	isWitness := states.OfSite(m) == states.Witness || m.GetRegistryType() == "none"
+	return !isWitness && !states.OfSite(m).Silent() && !m.GetRegistryFails()
 }
 
 // memberAhead returns a member whose registry is further than that of a site, or "". The order is strict, so one
@@ -142,8 +155,7 @@ func memberAhead(members []*adminv1.TreeMember, site string) (ahead string, know
 	var own *adminv1.TreeMember
 	var others []*adminv1.TreeMember
 	for _, m := range members {
-		switch states.Site(m.GetState()) {
-		case states.Witness, states.SiteUnknown, states.Unreachable:
+		if !canServe(m) {
 			continue
 		}
 		if m.GetSite() == site {

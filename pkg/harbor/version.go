@@ -15,3 +15,12 @@ func (c *Client) Version(ctx context.Context) (string, error) {
 	release, _, _ := strings.Cut(info.Version, "-")
 	return release, err
 }
+
+// ReadOnly reports whether Harbor is in read-only mode. It is false if Harbor does not accept the login.
+func (c *Client) ReadOnly(ctx context.Context) (bool, error) {
+	var info struct {
+		ReadOnly bool `json:"read_only"`
+	}
+	_, err := c.call(ctx, http.MethodGet, "/systeminfo", nil, &info)
+	return info.ReadOnly, err
+}

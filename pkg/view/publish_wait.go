@@ -2,6 +2,7 @@ package view
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
@@ -17,6 +18,8 @@ type PublishWait struct {
 	Missing     []string `json:"missing"`
 	Offline     []string `json:"offline"`
 	OtherGroups []string `json:"otherGroups"`
+	// CopiesBelow are the sites that count as copies in place of offline registries of headquarters.
+	CopiesBelow []string `json:"copiesBelow,omitempty"`
 }
 
 // leftOut names the first sites that lack the image, with one line for each reason.
@@ -31,4 +34,12 @@ func (w *PublishWait) leftOut() (text string) {
 	add("other groups", w.OtherGroups)
 	add("not ready", w.Missing)
 	return text
+}
+
+// copiesBelow returns a line that names the copies below headquarters, if there are any.
+func (w *PublishWait) copiesBelow() string {
+	if len(w.CopiesBelow) == 0 {
+		return ""
+	}
+	return "  Counted as a copy below headquarters: " + Clean(strings.Join(w.CopiesBelow, ", ")) + "\n"
 }

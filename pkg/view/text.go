@@ -336,17 +336,17 @@ func (p Publish) Text(s Style) string {
 	if p.PinnedUntil == nil && strings.Contains(Clean(p.Ref), "@") {
 		line += "  pinned without an end"
 	}
-	leftOut := ""
+	details := ""
 	if w := p.Wait; w != nil {
 		line += fmt.Sprintf("  %d of %s ready", w.Ready, Plural(w.Ready+len(w.Missing)+len(w.Offline), "site"))
-		leftOut = w.leftOut()
+		details = w.leftOut() + w.copiesBelow()
 	} else if p.Sites != nil {
 		line += "  " + SitesSummary(*p.Sites)
 	}
 	if p.Message != "" {
 		line += "  (" + Clean(p.Message) + ")"
 	}
-	return line + "\n" + leftOut
+	return line + "\n" + details
 }
 
 func count(n uint64) string { return strconv.FormatUint(n, 10) }

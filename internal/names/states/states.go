@@ -45,6 +45,10 @@ const (
 	NoRegistry Ref = "witness"
 )
 
+// FailedAttempts is how often a ref must fail in a row at a site before nobody waits for it: a restart of the registry
+// is no failure.
+const FailedAttempts = 5
+
 // Message is a protobuf message with a state.
 type Message interface{ GetState() string }
 

@@ -147,7 +147,7 @@ var mutants = []mutant{
 	},
 	{
 		guarantee: "publish succeeds only with enough copies: don't wait for them",
-		file:      "pkg/agent/internal/api/admin/publish.go",
+		file:      "pkg/agent/internal/api/admin/publish_follow.go",
 		old:       "p.Done = ended && p.GetCopies() >= p.GetCopiesWanted()",
 		broken:    "p.Done = ended && p.GetRevision() > 0",
 		sim:       "TestPublishWaitsForTheSecondCopy", simSays: "durable: publish has succeeded, but only 1",

@@ -33,10 +33,11 @@ func (h *Harbor) renew(r *repository) {
 	h.lastUpdate = r.updated
 }
 
-// systemInfo tells the version and the address to known accounts only.
+// systemInfo tells the version, the address and the read-only mode to known accounts only.
 func (h *Harbor) systemInfo(w http.ResponseWriter, r *http.Request, known bool) {
-	out := map[string]string{"auth_mode": "db_auth"}
+	out := map[string]any{"auth_mode": "db_auth"}
 	if known {
+		out["read_only"] = h.behaviour().ReadOnly
 		out["harbor_version"] = cmp.Or(h.behaviour().Version, newVersion) + "-0123abcd"
 		out["external_url"] = cmp.Or(h.behaviour().ExternalURL, ownURL(r))
 	}

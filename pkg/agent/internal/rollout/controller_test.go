@@ -16,6 +16,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -158,22 +159,22 @@ func TestRollouts_Failures(t *testing.T) {
 			f.site("hq/gd", "degraded", &treev1.PendingRef{State: "failed", Attempts: attempts, Reason: "500 of the registry"})
 			time.Sleep(10 * time.Second)
 		}
-		fails(failedAttempts - 1)
+		fails(states.FailedAttempts - 1)
 		if r := f.catalog().Rollout("r1"); r.GetPhase() != catalog.RolloutStaging {
-			t.Fatalf("after %d attempts: %s", failedAttempts-1, r.GetPhase())
+			t.Fatalf("after %d attempts: %s", states.FailedAttempts-1, r.GetPhase())
 		}
-		fails(failedAttempts)
+		fails(states.FailedAttempts)
 		if r := f.catalog().Rollout("r1"); r.GetPhase() != catalog.RolloutPaused ||
 			!strings.Contains(r.GetGroups()[0].GetReason(), "500 of the registry") {
-			t.Fatalf("after %d attempts: %s", failedAttempts, rolloutText(r))
+			t.Fatalf("after %d attempts: %s", states.FailedAttempts, rolloutText(r))
 		}
 		f.steer(catalog.SteerRetry, "hq/gd")
 		f.steer(catalog.SteerResume, "")
-		fails(failedAttempts + 1)
+		fails(states.FailedAttempts + 1)
 		if r := f.catalog().Rollout("r1"); r.GetPhase() != catalog.RolloutStaging {
 			t.Fatalf("right after a retry: %s", rolloutText(r))
 		}
-		fails(2*failedAttempts + 1)
+		fails(2*states.FailedAttempts + 1)
 		if r := f.catalog().Rollout("r1"); r.GetPhase() != catalog.RolloutPaused {
 			t.Fatalf("as many attempts after the retry: %s", rolloutText(r))
 		}

@@ -18,10 +18,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// failedAttempts is how often a ref must fail in a row at a site before its group counts as failed: a restart of the
-// registry is no failure.
-const failedAttempts = 5
-
 // FabricView is what the root of headquarters knows of all sites at one moment.
 type FabricView struct {
 	Groups  []*treev1.GroupHealth
@@ -174,9 +170,7 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 	unreleased := isUnreleased(g)
 	unreachable := ""
 	for _, h := range sites {
-		if states.OfSite(h) == states.Unreachable {
-			unreachable = cmp.Or(unreachable, unreachableReason(h))
-		}
+		unreachable = cmp.Or(unreachable, o.whyOffline(h))
 		note := func(state, reason string) {
 			if observedRank[state] > observedRank[out.GetState()] {
 				out.State, out.Reason = state, reason
@@ -310,11 +304,18 @@ func isUnreleased(g *catalogv1.RolloutGroup) bool {
 	return slices.Contains([]string{catalog.GroupPending, catalog.GroupStaging, catalog.GroupStaged}, g.GetPhase())
 }
 
-func unreachableReason(h *treev1.SiteHealth) string {
-	if h.GetReason() == "" {
+// whyOffline returns why a site counts as offline in a rollout, or "".
+func (o *observer) whyOffline(h *treev1.SiteHealth) string {
+	unreachable := states.OfSite(h) == states.Unreachable
+	switch {
+	case unreachable && h.GetReason() == "":
 		return h.GetSite() + " is unreachable"
+	case unreachable:
+		return h.GetSite() + " is unreachable: " + h.GetReason()
+	case status.Offline(h, o.sites[h.GetGroup()], o.now):
+		return "the registry of " + h.GetSite() + " is down or read-only"
 	}
-	return h.GetSite() + " is unreachable: " + h.GetReason()
+	return ""
 }
 
 // confirmed is site, but after the release a ref is delivered only if the site itself has confirmed that, where this is required.
@@ -374,8 +375,10 @@ func (o *observer) site(
 		return catalog.ObservedPending, noReport
 	case v.Cause == status.OtherHistory:
 		return catalog.ObservedPending, "the group has the catalog of another history, and must accept this one first"
-	case states.OfSite(h) == states.Unreachable:
-		return catalog.ObservedOffline, unreachableReason(h)
+	case o.whyOffline(h) != "":
+		return catalog.ObservedOffline, o.whyOffline(h)
+	case status.MasterDown(h, o.sites[h.GetGroup()]): // it is soon back or offline, so its failures do not count
+		return catalog.ObservedPending, h.GetReason()
 	case !v.Received:
 		return catalog.ObservedPending, "has not received the record yet"
 	case v.Cause == status.LeftUnlisted, v.Cause == status.Unread: // nothing is left to fetch, but the tag is not known
@@ -393,10 +396,10 @@ func (o *observer) site(
 	case v.State == states.Drifted:
 		return catalog.ObservedFailed, fmt.Sprintf("%s was changed there, and that is not reverted: %s", ref,
 			p.GetReason())
-	case v.State == states.Failed && failures >= failedAttempts && causes.Exact(p.GetTrouble()) == "quota":
+	case v.State == states.Failed && failures >= states.FailedAttempts && causes.Exact(p.GetTrouble()) == "quota":
 		// Harbor's own words are longer than a reason may be, and do not name the quota.
 		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, causes.Reason(p).GetText())
-	case v.State == states.Failed && failures >= failedAttempts:
+	case v.State == states.Failed && failures >= states.FailedAttempts:
 		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, p.GetReason())
 	}
 	return catalog.ObservedPending, fmt.Sprintf("%s: %s", ref, cmp.Or(p.GetReason(), p.GetState()))

@@ -6,8 +6,6 @@
 package status
 
 import (
-	"time"
-
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
@@ -214,14 +212,6 @@ func Followed(h *treev1.SiteHealth) uint64 {
 // was cloned, or was away when this root was elected: to count from revision 0 would mean that it lacks everything.
 func HasReported(h *treev1.SiteHealth) bool {
 	return !h.GetStarting() && !h.GetCloned() && (h.GetLastContact().IsValid() || h.GetRevision() > 0)
-}
-
-// offlineAfter is the time that a group gets to elect a root or to connect again.
-const offlineAfter = 10 * time.Second
-
-// Offline reports whether a site is unreachable, and not only for a moment.
-func Offline(h *treev1.SiteHealth, now time.Time) bool {
-	return states.OfSite(h) == states.Unreachable && now.Sub(h.GetLastContact().AsTime()).Abs() >= offlineAfter
 }
 
 // OfSite returns the state of a site as a whole. head is the newest revision that the reader knows.

@@ -820,7 +820,7 @@ type PublishResponse struct {
 	// revision of the record; 0 while there is none.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// copies is the number of registries at headquarters that have the complete image. Registries that share
-	// their storage count once.
+	// their storage count once. It includes copies_below.
 	Copies uint32 `protobuf:"varint,4,opt,name=copies,proto3" json:"copies,omitempty"`
 	// copies_wanted is publish.copies, or the number of registries that can have the image if that is lower.
 	CopiesWanted uint32 `protobuf:"varint,5,opt,name=copies_wanted,json=copiesWanted,proto3" json:"copies_wanted,omitempty"`
@@ -859,7 +859,10 @@ type PublishResponse struct {
 	// Then sites, delivered, failed and left count as the goal says.
 	SitesWanted uint32 `protobuf:"varint,40,opt,name=sites_wanted,json=sitesWanted,proto3" json:"sites_wanted,omitempty"`
 	// urgent means that the image is sent before all other content. An older agent says that only in message.
-	Urgent        bool `protobuf:"varint,41,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	Urgent bool `protobuf:"varint,41,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	// copies_below are the sites below headquarters that count as copies in place of its offline registries. That
+	// needs a goal with skip_offline.
+	CopiesBelow   []string `protobuf:"bytes,42,rep,name=copies_below,json=copiesBelow,proto3" json:"copies_below,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1041,13 +1044,23 @@ func (x *PublishResponse) GetUrgent() bool {
 	return false
 }
 
+func (x *PublishResponse) GetCopiesBelow() []string {
+	if x != nil {
+		return x.CopiesBelow
+	}
+	return nil
+}
+
 // TreeRequest selects a subtree.
 type TreeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group is the top of the subtree. Empty means everything that this agent knows.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// watch continues the stream with each change.
-	Watch         bool `protobuf:"varint,2,opt,name=watch,proto3" json:"watch,omitempty"`
+	Watch bool `protobuf:"varint,2,opt,name=watch,proto3" json:"watch,omitempty"`
+	// members_only asks only for the members of group, which is cheap. It has no effect unless that is the agent's own
+	// group, or if the agent is older.
+	MembersOnly   bool `protobuf:"varint,3,opt,name=members_only,json=membersOnly,proto3" json:"members_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1092,6 +1105,13 @@ func (x *TreeRequest) GetGroup() string {
 func (x *TreeRequest) GetWatch() bool {
 	if x != nil {
 		return x.Watch
+	}
+	return false
+}
+
+func (x *TreeRequest) GetMembersOnly() bool {
+	if x != nil {
+		return x.MembersOnly
 	}
 	return false
 }
@@ -1537,7 +1557,13 @@ type TreeMember struct {
 	// other_troubles are as in SiteHealth.
 	OtherTroubles []*v1.Trouble `protobuf:"bytes,162,rep,name=other_troubles,json=otherTroubles,proto3" json:"other_troubles,omitempty"`
 	// authorities are the certificate authorities that the site uses. Absent if it has no certificate, or if not known.
-	Authorities   *v1.AuthorityKeys `protobuf:"bytes,163,opt,name=authorities,proto3" json:"authorities,omitempty"`
+	Authorities *v1.AuthorityKeys `protobuf:"bytes,163,opt,name=authorities,proto3" json:"authorities,omitempty"`
+	// registry_fails means that the agent can't use its registry.
+	RegistryFails bool `protobuf:"varint,189,opt,name=registry_fails,json=registryFails,proto3" json:"registry_fails,omitempty"`
+	// read_only means that the registry accepts no pushes.
+	ReadOnly bool `protobuf:"varint,190,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// catching_up is as in SiteHealth.
+	CatchingUp    bool `protobuf:"varint,191,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1822,6 +1848,27 @@ func (x *TreeMember) GetAuthorities() *v1.AuthorityKeys {
 		return x.Authorities
 	}
 	return nil
+}
+
+func (x *TreeMember) GetRegistryFails() bool {
+	if x != nil {
+		return x.RegistryFails
+	}
+	return false
+}
+
+func (x *TreeMember) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *TreeMember) GetCatchingUp() bool {
+	if x != nil {
+		return x.CatchingUp
+	}
+	return false
 }
 
 // WhereRequest names one ref.
@@ -2117,8 +2164,12 @@ type SiteRef struct {
 	// bytes_saved is how much more that would have been without deltas.
 	BytesSaved int64 `protobuf:"varint,32,opt,name=bytes_saved,json=bytesSaved,proto3" json:"bytes_saved,omitempty"`
 	// offline means that the site is unreachable, or the group through which it reports. A site from which a new
-	// root has not heard yet is not offline.
+	// root has not heard yet is not offline. A site of headquarters is also offline if its registry is down or
+	// read-only while another one works.
 	Offline bool `protobuf:"varint,40,opt,name=offline,proto3" json:"offline,omitempty"`
+	// keeps_whole means that the site takes all platforms of the image, and does not remove it for newer ones.
+	// Absent: that is not known.
+	KeepsWhole *bool `protobuf:"varint,41,opt,name=keeps_whole,json=keepsWhole,proto3,oneof" json:"keeps_whole,omitempty"`
 	// version is the version of digest, or else of last_digest, as in WhereResponse.
 	Version string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
 	// last_seen is the time of the last report of a site that does not answer.
@@ -2285,6 +2336,13 @@ func (x *SiteRef) GetBytesSaved() int64 {
 func (x *SiteRef) GetOffline() bool {
 	if x != nil {
 		return x.Offline
+	}
+	return false
+}
+
+func (x *SiteRef) GetKeepsWhole() bool {
+	if x != nil && x.KeepsWhole != nil {
+		return *x.KeepsWhole
 	}
 	return false
 }
@@ -13819,7 +13877,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vmin_percent\x18\x03 \x01(\rR\n" +
 	"minPercent\x12!\n" +
 	"\fskip_offline\x18\x04 \x01(\bR\vskipOffline\x12\x16\n" +
-	"\x06staged\x18\x05 \x01(\bR\x06staged\"\xaa\x05\n" +
+	"\x06staged\x18\x05 \x01(\bR\x06staged\"\xcd\x05\n" +
 	"\x0fPublishResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1a\n" +
@@ -13843,10 +13901,12 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\aoutcome\x18\x1f \x01(\tR\aoutcome\x12=\n" +
 	"\fpinned_until\x18  \x01(\v2\x1a.google.protobuf.TimestampR\vpinnedUntil\x12!\n" +
 	"\fsites_wanted\x18( \x01(\rR\vsitesWanted\x12\x16\n" +
-	"\x06urgent\x18) \x01(\bR\x06urgent\"9\n" +
+	"\x06urgent\x18) \x01(\bR\x06urgent\x12!\n" +
+	"\fcopies_below\x18* \x03(\tR\vcopiesBelow\"\\\n" +
 	"\vTreeRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
-	"\x05watch\x18\x02 \x01(\bR\x05watch\"\xa8\x03\n" +
+	"\x05watch\x18\x02 \x01(\bR\x05watch\x12!\n" +
+	"\fmembers_only\x18\x03 \x01(\bR\vmembersOnly\"\xa8\x03\n" +
 	"\fTreeResponse\x12/\n" +
 	"\x05as_of\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04asOf\x122\n" +
 	"\x06groups\x18\x02 \x03(\v2\x1a.fanout.admin.v1.TreeGroupR\x06groups\x12/\n" +
@@ -13886,7 +13946,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\ropen_projects\x18\xaa\x01 \x03(\tR\fopenProjects\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9e\f\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x86\r\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -13928,7 +13988,11 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\x12B\n" +
 	"\x0freason_sentence\x18\xa1\x01 \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\x12?\n" +
 	"\x0eother_troubles\x18\xa2\x01 \x03(\v2\x17.fanout.tree.v1.TroubleR\rotherTroubles\x12@\n" +
-	"\vauthorities\x18\xa3\x01 \x01(\v2\x1d.fanout.tree.v1.AuthorityKeysR\vauthorities\"h\n" +
+	"\vauthorities\x18\xa3\x01 \x01(\v2\x1d.fanout.tree.v1.AuthorityKeysR\vauthorities\x12&\n" +
+	"\x0eregistry_fails\x18\xbd\x01 \x01(\bR\rregistryFails\x12\x1c\n" +
+	"\tread_only\x18\xbe\x01 \x01(\bR\breadOnly\x12 \n" +
+	"\vcatching_up\x18\xbf\x01 \x01(\bR\n" +
+	"catchingUp\"h\n" +
 	"\fWhereRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
@@ -13949,7 +14013,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04size\x18\x17 \x01(\x03R\x04size\x12\x16\n" +
 	"\x06purged\x18\x1e \x03(\tR\x06purged\x12\x18\n" +
 	"\aversion\x182 \x01(\tR\aversion\x12!\n" +
-	"\fheld_version\x183 \x01(\tR\vheldVersion\"\x93\x06\n" +
+	"\fheld_version\x183 \x01(\tR\vheldVersion\"\xc9\x06\n" +
 	"\aSiteRef\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x14\n" +
@@ -13971,13 +14035,16 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x0ebytes_received\x18\x1f \x01(\x03R\rbytesReceived\x12\x1f\n" +
 	"\vbytes_saved\x18  \x01(\x03R\n" +
 	"bytesSaved\x12\x18\n" +
-	"\aoffline\x18( \x01(\bR\aoffline\x12\x18\n" +
+	"\aoffline\x18( \x01(\bR\aoffline\x12$\n" +
+	"\vkeeps_whole\x18) \x01(\bH\x00R\n" +
+	"keepsWhole\x88\x01\x01\x12\x18\n" +
 	"\aversion\x182 \x01(\tR\aversion\x127\n" +
 	"\tlast_seen\x183 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\x12\x1f\n" +
 	"\vlast_digest\x184 \x01(\tR\n" +
 	"lastDigest\x12!\n" +
 	"\flast_unknown\x185 \x01(\bR\vlastUnknown\x12A\n" +
-	"\x0freason_sentence\x18< \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\"L\n" +
+	"\x0freason_sentence\x18< \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentenceB\x0e\n" +
+	"\f_keeps_whole\"L\n" +
 	"\x0ePendingRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x10\n" +
@@ -15477,6 +15544,7 @@ func file_fanout_admin_v1_admin_proto_init() {
 	if File_fanout_admin_v1_admin_proto != nil {
 		return
 	}
+	file_fanout_admin_v1_admin_proto_msgTypes[17].OneofWrappers = []any{}
 	file_fanout_admin_v1_admin_proto_msgTypes[81].OneofWrappers = []any{
 		(*VerifyResponse_Progress)(nil),
 		(*VerifyResponse_Ref)(nil),

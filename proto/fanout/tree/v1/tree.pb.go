@@ -2655,7 +2655,13 @@ type SiteHealth struct {
 	// pull_needs_login means that the embedded registry serves nothing without a login.
 	PullNeedsLogin bool `protobuf:"varint,171,opt,name=pull_needs_login,json=pullNeedsLogin,proto3" json:"pull_needs_login,omitempty"`
 	// pull is what the site has taken over of the settings for pulls. Absent: its agent is too old for them.
-	Pull          *PullState `protobuf:"bytes,172,opt,name=pull,proto3" json:"pull,omitempty"`
+	Pull *PullState `protobuf:"bytes,172,opt,name=pull,proto3" json:"pull,omitempty"`
+	// read_only_since is when the agent found that the registry accepts no pushes. Absent: it accepts them, as far as
+	// is known.
+	ReadOnlySince *timestamppb.Timestamp `protobuf:"bytes,190,opt,name=read_only_since,json=readOnlySince,proto3" json:"read_only_since,omitempty"`
+	// catching_up means that the site was away, and may still lack images that were published meanwhile. It is set
+	// only while a load balancer asks the site.
+	CatchingUp    bool `protobuf:"varint,191,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3094,6 +3100,20 @@ func (x *SiteHealth) GetPull() *PullState {
 		return x.Pull
 	}
 	return nil
+}
+
+func (x *SiteHealth) GetReadOnlySince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ReadOnlySince
+	}
+	return nil
+}
+
+func (x *SiteHealth) GetCatchingUp() bool {
+	if x != nil {
+		return x.CatchingUp
+	}
+	return false
 }
 
 // PullState describes the rules and the pull accounts that a site has.
@@ -5755,7 +5775,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x03own\x182 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9d\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x84\x15\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -5819,7 +5839,10 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\vauthorities\x18\xa3\x01 \x01(\v2\x1d.fanout.tree.v1.AuthorityKeysR\vauthorities\x12;\n" +
 	"\bprojects\x18\xaa\x01 \x01(\v2\x1e.fanout.tree.v1.HarborProjectsR\bprojects\x12)\n" +
 	"\x10pull_needs_login\x18\xab\x01 \x01(\bR\x0epullNeedsLogin\x12.\n" +
-	"\x04pull\x18\xac\x01 \x01(\v2\x19.fanout.tree.v1.PullStateR\x04pull\"\xa4\x01\n" +
+	"\x04pull\x18\xac\x01 \x01(\v2\x19.fanout.tree.v1.PullStateR\x04pull\x12C\n" +
+	"\x0fread_only_since\x18\xbe\x01 \x01(\v2\x1a.google.protobuf.TimestampR\rreadOnlySince\x12 \n" +
+	"\vcatching_up\x18\xbf\x01 \x01(\bR\n" +
+	"catchingUp\"\xa4\x01\n" +
 	"\tPullState\x12\x18\n" +
 	"\aprivate\x18\x01 \x01(\bR\aprivate\x12\x14\n" +
 	"\x05login\x18\x02 \x03(\tR\x05login\x12\x1a\n" +
@@ -6221,71 +6244,72 @@ var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	33,  // 80: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
 	32,  // 81: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
 	31,  // 82: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
-	77,  // 83: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	37,  // 84: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	43,  // 85: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	77,  // 86: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
-	77,  // 87: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	77,  // 88: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	43,  // 89: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	45,  // 90: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	42,  // 91: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	44,  // 92: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	44,  // 93: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
-	44,  // 94: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	77,  // 95: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
-	44,  // 96: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
-	77,  // 97: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	83,  // 98: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	84,  // 99: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	28,  // 100: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	48,  // 101: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	63,  // 102: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	50,  // 103: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	22,  // 104: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	22,  // 105: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	25,  // 106: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 107: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	48,  // 108: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 109: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	21,  // 110: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 111: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	85,  // 112: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	53,  // 113: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	66,  // 114: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	64,  // 115: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	65,  // 116: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	57,  // 117: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	54,  // 118: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	58,  // 119: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	84,  // 120: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	55,  // 121: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	59,  // 122: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	14,  // 123: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	47,  // 124: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	51,  // 125: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 126: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 127: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 128: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	54,  // 129: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 130: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 131: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 132: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 133: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	49,  // 134: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	52,  // 135: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 136: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 137: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 138: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	55,  // 139: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 140: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 141: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 142: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	133, // [133:143] is the sub-list for method output_type
-	123, // [123:133] is the sub-list for method input_type
-	123, // [123:123] is the sub-list for extension type_name
-	123, // [123:123] is the sub-list for extension extendee
-	0,   // [0:123] is the sub-list for field type_name
+	77,  // 83: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
+	77,  // 84: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	37,  // 85: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	43,  // 86: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	77,  // 87: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	77,  // 88: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	77,  // 89: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	43,  // 90: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	45,  // 91: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	42,  // 92: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	44,  // 93: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	44,  // 94: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	44,  // 95: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	77,  // 96: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
+	44,  // 97: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	77,  // 98: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	83,  // 99: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	84,  // 100: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	28,  // 101: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	48,  // 102: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	63,  // 103: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	50,  // 104: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	22,  // 105: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	22,  // 106: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	25,  // 107: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 108: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	48,  // 109: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 110: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	21,  // 111: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 112: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	85,  // 113: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	53,  // 114: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	66,  // 115: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	64,  // 116: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	65,  // 117: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	57,  // 118: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	54,  // 119: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	58,  // 120: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	84,  // 121: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	55,  // 122: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	59,  // 123: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	14,  // 124: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	47,  // 125: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	51,  // 126: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 127: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 128: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 129: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	54,  // 130: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 131: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 132: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 133: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 134: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	49,  // 135: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	52,  // 136: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 137: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 138: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 139: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	55,  // 140: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 141: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 142: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 143: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	134, // [134:144] is the sub-list for method output_type
+	124, // [124:134] is the sub-list for method input_type
+	124, // [124:124] is the sub-list for extension type_name
+	124, // [124:124] is the sub-list for extension extendee
+	0,   // [0:124] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }

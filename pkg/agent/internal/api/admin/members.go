@@ -214,6 +214,9 @@ func (s *GroupHandlers) Tree(req *adminv1.TreeRequest, stream grpc.ServerStreami
 	}
 	return route.WatchAtRoot(s.Router, actor, route.Call{}, req, req.GetWatch(), stream, adminv1.AdminServiceClient.Tree,
 		func(noRoot string) error {
+			if req.GetMembersOnly() && req.GetGroup() == s.Config.Group {
+				return stream.Send(s.Overview.Members())
+			}
 			t := s.Overview.Tree(req.GetGroup())
 			if len(t.GetGroups()) == 0 {
 				return s.Overview.UnknownGroup(s.Node.Health(), req.GetGroup())

@@ -11,15 +11,12 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
-	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/waitgoal"
-	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
@@ -36,7 +33,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
@@ -45,6 +41,7 @@ import (
 type PublishHandlers struct {
 	*Base
 	Registry  *local.Registry // nil at a witness
+	Checks    *local.Checks
 	Desired   *desired.View
 	Refs      *refs.Table
 	Queue     *queue.Queue
@@ -131,14 +128,18 @@ func (s *PublishHandlers) publishTag(
 	if other, worksHere := s.otherReader(ctx); other != "" && !worksHere {
 		return relay(other)
 	}
+	ownErr := s.ownRegistryError(ctx)
 	if mayBePushedElsewhere(ctx, req) {
-		site, err := s.findPush(ctx, ref, actor)
+		site, err := s.findPush(ctx, ref, actor, req.GetFailover(), ownErr)
 		if err != nil {
 			return err
 		}
 		if site != "" {
 			return relay(site)
 		}
+	}
+	if ownErr != nil {
+		return s.publishElsewhere(req, ref, actor, stream, errNothingNew)
 	}
 	ctx = s.Tracer.Join(ctx, peers.CallerTrace(ctx))
 	rec, err := s.publishScanned(ctx, req, ref, actor, stream.Send)
@@ -318,183 +319,4 @@ func (s *PublishHandlers) publishElsewhere(
 		return s.followPublish(ctx, req, ref, desired, stream) // it is published already
 	}
 	return notFound
-}
-
-// followPublish reports the progress of a record until it has its copies and, if the request says so, is everywhere.
-func (s *PublishHandlers) followPublish(
-	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, rec *catalogv1.Record,
-	stream grpc.ServerStreamingServer[adminv1.PublishResponse],
-) error {
-	want := wantedDigest(req)
-	if has := rec.GetTarget().GetDigest(); want != "" && want != has && !catalog.IsPin(rec) {
-		return overview.OtherDigest(ref, want, has)
-	}
-	root, err := s.Router.Root(ctx, route.Call{})
-	if err == nil && req.GetUrgent() {
-		rec, err = s.raise(ctx, rec)
-	}
-	if err != nil {
-		return err
-	}
-	f := &publishFollower{handlers: s, ref: ref, rec: rec, wait: req.GetWait(), exact: want != "", send: stream.Send,
-		goal: req.GetGoal(), deliveredAt: map[string]*timestamppb.Timestamp{}}
-	where := &adminv1.WhereRequest{Ref: ref.String(), Watch: true, Reported: !req.GetWait()}
-	if root != nil {
-		wctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		from, err := root.Where(wctx, where)
-		return f.result(route.Relay(from, err, f.update))
-	}
-	return f.result(s.Router.Repeat(ctx, true, route.RefreshInterval, func() error {
-		now, ok := s.Node.Catalog().Get(ref)
-		if !ok {
-			return status.Errorf(codes.Aborted, "%s is no longer in the catalog", ref)
-		}
-		w := s.Overview.WhereNow(ctx, where, ref, now)
-		if !s.Node.Roster().IsRoot {
-			w.NoRoot = s.Config.Site + " is no longer the root of headquarters"
-		}
-		return f.update(w)
-	}))
-}
-
-// publishFollower turns the status of a ref into the progress of a publish.
-type publishFollower struct {
-	handlers *PublishHandlers
-	ref      catalog.Ref
-	rec      *catalogv1.Record // that is followed
-	wait     bool              // until it is everywhere
-	goal     *adminv1.WaitGoal // nil: wait means every site
-	exact    bool              // a later digest does not count
-	send     func(*adminv1.PublishResponse) error
-
-	last        *adminv1.PublishResponse
-	deliveredAt map[string]*timestamppb.Timestamp // by site: since when it was seen to show the record
-}
-
-// errPublishDone ends the stream of a status when there is nothing more to follow.
-var errPublishDone = errors.New("done")
-
-func (f *publishFollower) result(err error) error {
-	if errors.Is(err, errPublishDone) {
-		return nil
-	}
-	return err
-}
-
-func (f *publishFollower) update(w *adminv1.WhereResponse) error {
-	superseded := w.GetRevision() > f.rec.GetRevision()
-	if superseded && w.GetDigest() == "" {
-		return status.Errorf(codes.Aborted, "%s was deleted as revision %d before it was everywhere", f.ref,
-			w.GetRevision())
-	}
-	for _, site := range w.GetSites() {
-		if states.Of(site) != states.Delivered {
-			delete(f.deliveredAt, site.GetSite())
-		} else if f.deliveredAt[site.GetSite()] == nil {
-			f.deliveredAt[site.GetSite()] = w.GetAsOf()
-		}
-	}
-	p := f.handlers.publishProgress(f.rec, w)
-	if superseded && w.GetDigest() != f.rec.GetTarget().GetDigest() {
-		if f.exact {
-			return status.Errorf(codes.Aborted, "%s was replaced by %s as revision %d before it was everywhere", f.ref,
-				w.GetDigest(), w.GetRevision())
-		}
-		p.Message = joinNotes(p.GetMessage(),
-			fmt.Sprintf("superseded by %s as revision %d, whose progress is shown", w.GetDigest(), w.GetRevision()))
-	}
-	ended := !f.wait || p.GetDelivered()+p.GetLeft() == p.GetSites()
-	if f.wait && f.goal != nil {
-		if w.GetNoRoot() != "" { // only a root knows which sites are offline; the caller asks again
-			return status.Error(codes.Unavailable, w.GetNoRoot())
-		}
-		r := waitgoal.Judge(f.goal, w.GetSites())
-		setCounts(p, r.Count)
-		p.SitesWanted, ended = uint32(r.Wanted), r.Ended()
-	}
-	p.Done = ended && p.GetCopies() >= p.GetCopiesWanted()
-	if p.GetDone() && f.wait {
-		p.Where = w.GetSites()
-		for _, site := range p.GetWhere() {
-			if states.Of(site) == states.Delivered && site.GetSince() == nil {
-				site.Since = f.deliveredAt[site.GetSite()]
-			}
-		}
-	}
-	if f.last != nil && !p.GetDone() && samePublish(f.last, p) {
-		return nil
-	}
-	f.last = p
-	if err := f.send(p); err != nil || !p.GetDone() {
-		return err
-	}
-	return errPublishDone
-}
-
-func samePublish(x, y *adminv1.PublishResponse) bool {
-	return x.GetCopies() == y.GetCopies() && x.GetDelivered() == y.GetDelivered() &&
-		x.GetFailed() == y.GetFailed() && x.GetLeft() == y.GetLeft() &&
-		x.GetBytesLeft() == y.GetBytesLeft() && x.GetSites() == y.GetSites() &&
-		x.GetRevision() == y.GetRevision() && x.GetMessage() == y.GetMessage()
-}
-
-// publishProgress counts the sites in the status of a ref.
-func (s *PublishHandlers) publishProgress(rec *catalogv1.Record, w *adminv1.WhereResponse) *adminv1.PublishResponse {
-	out := &adminv1.PublishResponse{Ref: w.GetRef(), Digest: rec.GetTarget().GetDigest(), Revision: rec.GetRevision()}
-	var count states.Count
-	copies := map[string]bool{} // by storage at headquarters that can have the content: whether it has it
-	for _, site := range w.GetSites() {
-		if states.Of(site) == states.Unsubscribed {
-			continue
-		}
-		count.Add(states.Of(site))
-		out.BytesLeft += site.GetBytesLeft()
-		mayHaveCopy := site.GetGroup() == s.Config.Group && !states.Of(site).Left()
-		if mayHaveCopy && !s.Desired.ProbablySharesWith(site.GetSite()) {
-			storage := s.Desired.Storage(site.GetSite())
-			copies[storage] = copies[storage] || states.Of(site) == states.Delivered
-		}
-	}
-	setCounts(out, count)
-	for _, has := range copies {
-		if has {
-			out.Copies++
-		}
-	}
-	out.Urgent = catalog.Urgent(rec, s.Env.Now())
-	notes := []string{urgentNote(rec, s.Env.Now())}
-	for _, site := range w.GetSites() {
-		if causes.Exact(site.GetTrouble()) == causes.CauseCloned && !slices.Contains(notes, site.GetReason()) {
-			notes = append(notes, site.GetReason())
-		}
-	}
-	want := s.Node.Catalog().Settings().GetPublish().GetCopies()
-	out.CopiesWanted = min(want, uint32(len(copies)))
-	// The result has the number of copies. With the default, one registry is a normal setup and needs no note.
-	if out.GetCopiesWanted() < want && (want > config.DefaultCopies || len(copies) == 0) {
-		note := fmt.Sprintf("publish.copies is %d, but headquarters has %s that can have it", want,
-			phrase.Count(len(copies), "registry", "registries"))
-		if s.Desired.Shared() {
-			note += ", those that share a storage counted once"
-		}
-		notes = append(notes, note)
-	}
-	// A newer push that is not published, and registries that can't be read. Those that send no notifications are left
-	// out: whoever publishes knows what was pushed.
-	for _, push := range w.GetUnpublished() {
-		notes = append(notes, overview.DescribePush(push).GetText())
-	}
-	unread := slices.DeleteFunc(slices.Clone(w.GetUnread()), (*treev1.UnreadRegistry).GetPolled)
-	notes = append(append(notes, overview.DescribeUnread(unread)...), w.GetNotes()...)
-	out.Message = joinNotes(notes...)
-	return out
-}
-
-func setCounts(p *adminv1.PublishResponse, c states.Count) {
-	p.Sites, p.Delivered, p.Failed, p.Left = uint32(c.Sites), uint32(c.Delivered), uint32(c.Failed), uint32(c.Left)
-}
-
-func joinNotes(notes ...string) string {
-	return strings.Join(slices.DeleteFunc(notes, func(s string) bool { return s == "" }), "; ")
 }

@@ -56,6 +56,17 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	return t
 }
 
+// Members returns a tree that has only the members of this root's own group.
+func (o *Overview) Members() *adminv1.TreeResponse {
+	own, head := &adminv1.TreeGroup{Group: o.Config.Group}, o.Node.Roster().Head
+	for _, h := range o.Node.Health().Sites {
+		if h.GetGroup() == o.Config.Group {
+			own.Members = append(own.Members, o.treeMember(h, head))
+		}
+	}
+	return &adminv1.TreeResponse{Groups: []*adminv1.TreeGroup{own}, NoRoot: o.Router.WhyNoRoot()}
+}
+
 // setWorst sets for each group the worst state at and below it. A group counts where it is attached now, which may be a
 // fallback parent. If that parent is not in the list, it counts by its path.
 func setWorst(groups []*adminv1.TreeGroup) {
@@ -136,7 +147,8 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		AcceptedMissing: h.GetAcceptedMissing(), AcceptedChanged: h.GetAcceptedChanged(),
 		Since: h.GetStateSince(), RegistryNames: h.GetRegistryNames(), RegistryOpenSince: h.GetRegistryOpenSince(),
 		Faults: h.GetFaults(), Expiries: h.GetExpiries(), ReasonSentence: h.GetReasonSentence(),
-		Authorities: h.GetAuthorities(),
+		Authorities: h.GetAuthorities(), CatchingUp: h.GetCatchingUp(),
+		RegistryFails: h.GetRegistryFailingSince() != nil, ReadOnly: h.GetReadOnlySince() != nil,
 	}
 	if states.OfSite(h) == states.Degraded { // otherwise they are from before the site fell silent
 		m.OtherTroubles = h.GetOtherTroubles()

@@ -72,10 +72,27 @@ func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv
 			continue
 		}
 		s := o.siteRef(view, ReportFor(view, h), ref, rec, again)
-		s.Site = h.GetSite()
+		s.Site, s.KeepsWhole = h.GetSite(), o.keepsWhole(h, rec)
 		refs = append(refs, s)
 	}
 	return refs
+}
+
+// keepsWhole reports whether headquarters could get all of a record's image back from a site, also after further pushes.
+// It returns nil if the site has not reported.
+func (o *Overview) keepsWhole(h *treev1.SiteHealth, rec *catalogv1.Record) *bool {
+	group, _ := o.Node.Catalog().Group(h.GetGroup())
+	removesOlder := group.GetKeep() > 0 && !catalog.IsPin(rec)
+	omitsPlatforms := len(h.GetPlatforms()) > 0 && desired.IsIndex(o.Desired.Project(rec).GetTarget())
+	onlyCompares := h.GetShadow() != nil &&
+		rollout.Watches(catalog.Takeovers(o.Node.Catalog().Access()), h, rec.GetRepository())
+	switch {
+	case removesOlder, omitsPlatforms, onlyCompares:
+		return new(false)
+	case !status.HasReported(h):
+		return nil
+	}
+	return new(true)
 }
 
 // ReportFor returns the report that counts for a site's registry: its own, or that of its status.StandIn.
@@ -147,7 +164,7 @@ func (o *Overview) siteRef(
 ) *adminv1.SiteRef {
 	v := o.Fabric(view).At(h, ref, raw)
 	s := v.SiteRef()
-	s.Offline = status.Offline(h, o.Env.Now())
+	s.Offline = status.Offline(h, view.Sites, o.Env.Now())
 	switch {
 	case v.Pending.GetReferrers():
 		status.SetReason(s, DescribePush(v.Pending))

@@ -1,0 +1,187 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
+	sitestatus "github.com/fanout-io/fanout/pkg/agent/internal/status"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// This file finds the registry that has a caller's push. Behind a load balancer, the caller does not know that, and
+// the member that it asks may have an older image under the same tag.
+
+const (
+	// findTimeout bounds the search for a push in the registries of headquarters.
+	findTimeout = 8 * time.Second
+	// pushToPublish is the time that a pipeline may take from its push to its publish.
+	pushToPublish = time.Minute
+)
+
+// mayBePushedElsewhere reports whether this member's image could be mistaken for the push that a caller means.
+func mayBePushedElsewhere(ctx context.Context, req *adminv1.PublishRequest) bool {
+	knowsImage := req.GetResumed() || wantedDigest(req) != ""
+	return !knowsImage && !peers.Forwarded(ctx)
+}
+
+// look is what a member has said about a ref in its registry.
+type look struct {
+	site   string
+	answer *adminv1.PublishResponse
+	err    error
+}
+
+// ownRegistryError returns why this member's registry can't be used, if the other registries should answer for it.
+func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
+	hasOther := slices.ContainsFunc(s.otherRegistries(), func(site string) bool { return !s.isOffline(site) })
+	if !hasOther || peers.Forwarded(ctx) {
+		return nil
+	}
+	if err := s.Checks.State().Err; err != nil {
+		return errors.New(s.Explainer.Summarize(err))
+	}
+	return nil
+}
+
+// findPush returns the other member whose registry has an unpublished push of a ref, or "" if this member can
+// publish it as usual.
+//
+// The registry of the member that the caller wanted to ask may be down: after a failover, or with ownErr. The push
+// is then likely to be there, so findPush fails unless it can rule that out.
+func (s *PublishHandlers) findPush(
+	ctx context.Context, ref catalog.Ref, actor string, failover bool, ownErr error,
+) (site string, err error) {
+	looks := s.lookElsewhere(ctx, ref, actor)
+	if len(looks) == 0 {
+		return "", nil
+	}
+	if !failover && ownErr == nil {
+		return s.findNewerPush(ctx, ref, looks)
+	}
+	for _, l := range looks {
+		if l.err == nil && l.answer.GetFound() != promotion.FoundNothing {
+			return l.site, nil
+		}
+	}
+	if err := s.Router.Sync(ctx); err != nil { // the others may have published it meanwhile
+		return "", err
+	}
+	if ownErr == nil {
+		if pushed, err := s.hasPushHere(ctx, ref); pushed || err != nil {
+			return "", err
+		}
+	}
+	return "", s.ruleOutLostPush(ref, append(looks, &look{site: s.Config.Site, err: ownErr}))
+}
+
+// findNewerPush returns the member that has a push of a ref to publish, unless this member has one itself.
+func (s *PublishHandlers) findNewerPush(ctx context.Context, ref catalog.Ref, looks []*look) (site string, err error) {
+	i := slices.IndexFunc(looks, func(l *look) bool { return l.answer.GetFound() == promotion.FoundNew })
+	if i < 0 {
+		return "", s.Router.Sync(ctx) // the others may have published it meanwhile
+	}
+	if here, err := s.Look(ctx, ref.String()); err == nil && here.GetFound() != promotion.FoundNothing {
+		return "", nil
+	}
+	return looks[i].site, nil
+}
+
+// hasPushHere reports whether this member's registry has an unpublished push of a ref.
+func (s *PublishHandlers) hasPushHere(ctx context.Context, ref catalog.Ref) (bool, error) {
+	here, err := s.Look(ctx, ref.String())
+	if err != nil {
+		return false, err
+	}
+	olderThanFanout := s.History.DescribeExisting(ref) != ""
+	return here.GetFound() != promotion.FoundNothing && !olderThanFanout, nil
+}
+
+// ruleOutLostPush returns an error if the caller's push may be in a registry that could not be asked.
+func (s *PublishHandlers) ruleOutLostPush(ref catalog.Ref, looks []*look) error {
+	read := map[string]bool{} // by storage
+	for _, l := range looks {
+		if l.err == nil {
+			read[s.Desired.Storage(l.site)] = true
+		}
+	}
+	_, rec := s.Desired.Record(ref)
+	originAnswers := read[s.Desired.Storage(rec.GetOrigin())]
+	for _, l := range looks {
+		if read[s.Desired.Storage(l.site)] {
+			continue
+		}
+		// A push that another registry took just before this one was lost, or since then, is that of the caller.
+		recent := rec.GetPublishedAt().AsTime().After(s.unreadSince(l.site).Add(-pushToPublish))
+		if !originAnswers || !recent {
+			return unknownPush(l, ref, rec)
+		}
+	}
+	return nil
+}
+
+// lookElsewhere asks the members with another registry than this one's what they show under a ref.
+func (s *PublishHandlers) lookElsewhere(ctx context.Context, ref catalog.Ref, actor string) (looks []*look) {
+	ctx, cancel := context.WithTimeout(ctx, findTimeout)
+	defer cancel()
+	var asking sync.WaitGroup
+	for _, site := range s.otherRegistries() {
+		l := &look{site: site}
+		looks = append(looks, l)
+		if s.isOffline(site) { // each job would wait for findTimeout
+			l.err = errors.New("it is offline")
+			continue
+		}
+		asking.Go(func() { l.answer, l.err = s.LookAt(ctx, l.site, ref, actor) })
+	}
+	asking.Wait()
+	return looks
+}
+
+// otherRegistries returns the members that have another registry than this one's.
+func (s *PublishHandlers) otherRegistries() (sites []string) {
+	for _, m := range s.Node.Catalog().Members() {
+		hasRegistry := m.GetIncarnation() != "" && m.GetRegistryType() != "none"
+		if hasRegistry && s.Desired.Storage(m.GetSite()) != s.Desired.Storage(s.Config.Site) {
+			sites = append(sites, m.GetSite())
+		}
+	}
+	return sites
+}
+
+// isOffline reports whether a member's registry can't be read, and not only for a moment.
+func (s *PublishHandlers) isOffline(site string) bool {
+	return s.Env.Since(s.unreadSince(site)) >= sitestatus.OfflineAfter
+}
+
+// unreadSince returns since when a member's registry can't be read. That is now if the root has not noticed it yet.
+func (s *PublishHandlers) unreadSince(site string) time.Time {
+	for _, r := range s.Overview.UnreadRegistries() {
+		if r.GetSite() == site && !r.GetPolled() && r.GetSince() != nil {
+			return r.GetSince().AsTime()
+		}
+	}
+	return s.Env.Now()
+}
+
+// unknownPush is the error for a push that may be in the registry of a silent member. rec may be nil.
+func unknownPush(silent *look, ref catalog.Ref, rec *catalogv1.Record) error {
+	fix := "push it to the registry of another member, or try again when " + silent.site + " is back"
+	if digest := catalog.TagDigest(rec); digest != "" {
+		fix += fmt.Sprintf("; if you mean the image that is published, name it: %s@%s", ref, digest)
+	}
+	return status.Errorf(codes.FailedPrecondition, "%s can't say whether a newer %s was pushed there: %s; %s",
+		silent.site, ref, wording.Of(silent.err), fix)
+}

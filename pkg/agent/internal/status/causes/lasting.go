@@ -1,0 +1,22 @@
+package causes
+
+import (
+	"slices"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// lastingForImage are the causes that concern only an image or its project, and that no further attempt removes.
+var lastingForImage = []string{
+	"blob-damaged", "blob-larger-than-spool", "build-cache", "content-invalid", "digest-algorithm", "foreign-layers",
+	"frozen-image-lost", "holds-refused", "image-does-not-fit", "immutable-tag", "manifest-refused", "name-taken",
+	"name-without-project", "old-format", "platforms-refused", "project-name", "proxy-cache", "quota",
+	"registry-deletes-not", "registry-refuses", "repository-name", "rights", "rights-delete", "too-large",
+	CauseNoProject, CauseNoRepository, CauseOlder, causePullRule, "content-nowhere",
+}
+
+// LastsForImage reports whether a problem keeps an image from a site until a person acts, while other images arrive.
+func LastsForImage(t *treev1.Trouble) bool { return slices.Contains(lastingForImage, Exact(t)) }
+
+// WaitsForSet reports whether a tag only waits for the other tags of its rollout.
+func WaitsForSet(t *treev1.Trouble) bool { return Exact(t) == causeTogether }

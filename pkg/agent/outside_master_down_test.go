@@ -1,0 +1,156 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/waitgoal"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// publishSkippingOffline publishes a ref, and wants two copies, with those at the given sites below headquarters.
+func (s *site) publishSkippingOffline(ref, digest string, below ...string) {
+	s.t.Helper()
+	goal := &adminv1.WaitGoal{SkipOffline: true, Staged: true}
+	all, err := s.publishes(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal})
+	must(s.t, err)
+	last := all[len(all)-1]
+	met := waitgoal.Judge(goal, last.GetWhere()).Met()
+	if !met || last.GetDigest() != digest || last.GetCopies() != 2 || !slices.Equal(last.GetCopiesBelow(), below) {
+		s.t.Fatalf("%s, want %s with copies at %v: %v", ref, digest, below, last)
+	}
+}
+
+// publishKeepsWaiting wants a publish to be still running after a minute, with a note that contains all words.
+func (s *site) publishKeepsWaiting(req *adminv1.PublishRequest, words ...string) {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
+	defer cancel()
+	stream, err := s.admin.Publish(ctx, req)
+	must(s.t, err)
+	note := ""
+	for err == nil {
+		var p *adminv1.PublishResponse
+		if p, err = stream.Recv(); err == nil {
+			note = p.GetMessage()
+		}
+	}
+	isCode(s.t, "the publish", err, codes.DeadlineExceeded)
+	must(s.t, says(note, words...))
+}
+
+func TestMasterDown_Pipelines(t *testing.T) {
+	for name, begin := range masterOutages {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
+				a, b, all := startBalancedMasters(t, spec{name: "gd-a", group: "hq/gd"})
+				a.publishSkippingOffline("app/web:1", a.push("app/web:1", image(1<<10, 1)))
+				begin(a, b, all["hq-w"], all["gd-a"])
+				b.staysOffered(5 * time.Second)
+				asked := b
+				if name == "registry" || name == "read-only" {
+					asked = a // its agent is the pipeline's first address, and still answers
+				}
+				for _, ref := range []string{"app/web:2", "app/web:live"} {
+					asked.publishSkippingOffline(ref, b.push(ref, image(1<<10, 1)), "gd-a")
+				}
+				rollout := asked.promote("app/web:2", "stable", "{name: all, groups: ['**']}")
+				rollout.ends(catalog.RolloutSucceeded)
+				rollout.group("hq", catalog.GroupOffline, "hq-a")
+			})
+		})
+	}
+}
+
+// TestMasterDown_CopyBelowIsDurable: an acknowledged image survives the loss of the only master that had it.
+func TestMasterDown_CopyBelowIsDurable(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, _ := startBalancedMasters(t, spec{name: "gd-a", group: "hq/gd", extra: "subscribe: {exclude: [city/**]}\n"},
+			spec{name: "hn-w", group: "hq/hn", extra: witness},
+			spec{name: "cs-a", group: "hq/hn/cs", extra: "subscribe: {repositories: [city/**]}\n"})
+		a.stage()
+		b.kill()
+		digests := map[string]string{}
+		for ref, below := range map[string]string{"app/web:2": "gd-a", "prod/web:2": "gd-a", "city/web:2": "cs-a"} {
+			digests[ref] = a.push(ref, image(1<<10, 2))
+			a.publishSkippingOffline(ref, digests[ref], below)
+		}
+		a.kill()
+		a.faulty.Wipe()
+		must(t, os.RemoveAll(filepath.Join(a.dir, "data")))
+		b.start()
+		for ref, digest := range digests {
+			b.shows(ref, digest)
+		}
+	})
+}
+
+func TestMasterDown_TooFewCopies(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, all := startBalancedMasters(t,
+			spec{name: "gd-a", group: "hq/gd", extra: "subscribe: {repositories: [app/**], platforms: [linux/amd64]}\n"},
+			spec{name: "hn-a", group: "hq/hn", extra: "subscribe: {keep: 3}\n"})
+		skipping := func(ref string) *adminv1.PublishRequest {
+			return &adminv1.PublishRequest{Ref: ref, Wait: true, Goal: &adminv1.WaitGoal{SkipOffline: true}}
+		}
+
+		// A master that only refuses the image is not replaced.
+		b.rejects("refused")
+		a.push("app/web:refused", image(1<<10, 1))
+		a.publishKeepsWaiting(skipping("app/web:refused"))
+
+		b.kill()
+		time.Sleep(2 * status.OfflineAfter)
+		img := image(1<<10, 1)
+		a.push("app/web:2", img)
+		a.publishKeepsWaiting(&adminv1.PublishRequest{Ref: "app/web:2"}, "hq-b", "--wait --skip-offline")
+		a.awaits("app/web:2", &adminv1.WaitGoal{SkipOffline: true, MinPercent: 95}, false, 3, 1)
+
+		a.pushIndex("app/web", "platforms", img.Manifest)
+		a.push("other/web:1", image(1<<10, 1))
+		for _, ref := range []string{"app/web:platforms", "other/web:1"} {
+			began := time.Now()
+			_, err := a.publishes(skipping(ref))
+			must(t, says(fmt.Sprint(err), "hq-b", "no site below", "lower publish.copies"))
+			if took := time.Since(began); took > 5*time.Second {
+				t.Errorf("%s failed only after %s", ref, took)
+			}
+		}
+
+		all["gd-a"].kill()
+		a.push("app/web:3", image(1<<10, 1))
+		a.publishKeepsWaiting(skipping("app/web:3"), "waits until a site below")
+
+		// The advice works while the master is down.
+		for _, s := range []*site{a, all["hq-w"]} {
+			s.restartWith("dataDir:", "publish: {copies: 1}\ndataDir:")
+			s.ready()
+		}
+		a.publishesCopies("other/web:1", 1)
+	})
+}
+
+// TestPublish_PushAtOtherMaster: behind a load balancer, the member that is asked may still have the previous image.
+func TestPublish_PushAtOtherMaster(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, _ := threeMembers(t, spec{fake: true, extra: "sweep: {interval: 1h}\n"})
+		for range 2 {
+			digest := b.push("app/web:live", image(1<<10, 1))
+			all, err := a.publishes(&adminv1.PublishRequest{Ref: "app/web:live", Wait: true})
+			must(t, err)
+			if got := all[len(all)-1].GetDigest(); got != digest {
+				t.Fatalf("%s was confirmed, want %s", got, digest)
+			}
+		}
+	})
+}

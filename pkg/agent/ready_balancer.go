@@ -1,0 +1,239 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
+)
+
+const (
+	// balancerLease is how long a comparison with the other members is valid. It outlasts an election, and leaves a load
+	// balancer three seconds before commands skip this site as offline.
+	balancerLease = status.OfflineAfter - 3*time.Second
+	// balancerPoll is the time between two comparisons, and between two probes of the registry.
+	balancerPoll = time.Second
+	// balancerTimeout bounds one comparison or probe.
+	balancerTimeout = 2 * time.Second
+	// balancerIdle is how long they continue after the last health check.
+	balancerIdle = 5 * time.Minute
+)
+
+var (
+	errNotCompared = errors.New("the site has no contact with a leader of its group, so its registry may lack new images")
+	errReturning   = errors.New("the registry was away, and is being compared with the catalog")
+	errReadOnly    = errors.New("the registry is read-only")
+)
+
+// balancerReadiness has the answer to /readyz?for=balancer: whether a load balancer should send clients to this registry
+// rather than to that of another member. DESIGN.md has the model.
+type balancerReadiness struct {
+	asked wait.Notifier // set by each health check
+
+	mu       sync.Mutex
+	askedAt  time.Time
+	absences int // counts the events after which the registry may lack images
+	last     comparison
+}
+
+// comparison is the result of comparing this site with the other members.
+type comparison struct {
+	began    time.Time
+	absences int   // before it began
+	behind   error // why the site has not caught up; nil: it has
+	offered  bool  // clients should use it, because it has caught up, or no member is better
+}
+
+func newBalancerReadiness() *balancerReadiness { return &balancerReadiness{asked: wait.NewNotifier()} }
+
+// noteAbsence notes that the registry may have missed or lost images.
+func (b *balancerReadiness) noteAbsence() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.absences++
+}
+
+// noteAsked notes a health check, and reports whether it is the first after a time without any.
+func (b *balancerReadiness) noteAsked() (first bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	first = time.Since(b.askedAt) >= balancerIdle
+	b.askedAt = time.Now()
+	b.asked.Set()
+	return first
+}
+
+func (b *balancerReadiness) isAsked() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return time.Since(b.askedAt) < balancerIdle
+}
+
+// current returns the last comparison while it is valid. Otherwise the result has no time, and is not offered.
+func (b *balancerReadiness) current() comparison {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch {
+	case time.Since(b.last.began) >= balancerLease:
+		return comparison{absences: b.absences, behind: errNotCompared}
+	case b.last.absences != b.absences:
+		return comparison{absences: b.absences, behind: errReturning}
+	}
+	return b.last
+}
+
+func (b *balancerReadiness) store(c comparison) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.last = c
+}
+
+// catchingUp reports whether the other members should not leave their clients to this one.
+func (b *balancerReadiness) catchingUp() bool { return b.isAsked() && b.current().behind != nil }
+
+// readyForBalancer answers /readyz?for=balancer.
+func (a *Agent) readyForBalancer(w http.ResponseWriter, r *http.Request) {
+	if err := a.checkForBalancer(r.Context()); err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	_, _ = io.WriteString(w, "OK\n")
+}
+
+// checkForBalancer returns why clients should use another member, or nil.
+func (a *Agent) checkForBalancer(ctx context.Context) error {
+	if a.Registry == nil {
+		return errors.New("the site is a witness, and has no registry")
+	}
+	first := a.balancer.noteAsked()
+	if err := a.Checks.State().Err; err != nil {
+		return errors.New(a.explainer.Summarize(err))
+	}
+	if first {
+		a.awaitComparison(ctx)
+	}
+	if c := a.balancer.current(); !c.offered {
+		return c.behind
+	}
+	return nil
+}
+
+// awaitComparison gives the first comparison a moment, so that a single request gets a true answer.
+func (a *Agent) awaitComparison(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, balancerPoll)
+	defer cancel()
+	for a.balancer.current().began.IsZero() {
+		if !wait.Sleep(ctx, compareSoon) {
+			return
+		}
+	}
+}
+
+// compareForBalancer keeps the answer for a load balancer up to date while one asks, until ctx ends.
+func (a *Agent) compareForBalancer(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-a.balancer.asked:
+		}
+		if !a.balancer.isAsked() {
+			continue
+		}
+		a.probeRegistry(ctx) // the first answer must know whether it is read-only
+		var probing sync.WaitGroup
+		probing.Go(func() { a.whileBalancerAsks(ctx, func() { a.probeRegistry(ctx) }) })
+		missed := &missedImages{agent: a}
+		a.whileBalancerAsks(ctx, func() { a.compareOnce(ctx, missed) })
+		probing.Wait()
+		a.setReadOnly(false)
+	}
+}
+
+func (a *Agent) whileBalancerAsks(ctx context.Context, step func()) {
+	for ctx.Err() == nil && a.balancer.isAsked() {
+		step()
+		wait.Sleep(ctx, balancerPoll)
+	}
+}
+
+// compareOnce renews the comparison, if the leader answers and knows that this site can serve.
+func (a *Agent) compareOnce(ctx context.Context, missed *missedImages) {
+	ctx, cancel := context.WithTimeout(ctx, balancerTimeout)
+	defer cancel()
+	began := time.Now()
+	members := slices.DeleteFunc(a.membersAtLeader(ctx), func(m *adminv1.TreeMember) bool { return !canServe(m) })
+	own := slices.IndexFunc(members, func(m *adminv1.TreeMember) bool { return m.GetSite() == a.Config.Site })
+	if own < 0 {
+		return
+	}
+	last := a.balancer.current()
+	readOnly := members[own].GetReadOnly() || a.Checks.State().ReadOnly
+	if last.began.IsZero() || readOnly { // commands may have skipped this site until now
+		missed.reset()
+	}
+	next := comparison{began: began, absences: last.absences}
+	if readOnly {
+		next.behind = errReadOnly
+	} else if last.behind != nil {
+		next.behind = missed.check(ctx)
+	}
+	next.offered = next.behind == nil || !hasBetterMember(members, a.Config.Site, last.offered)
+	a.balancer.store(next)
+	if next.offered != last.offered {
+		a.Logger.Info("the answer to the load balancer has changed", "ready", next.offered, "reason", next.behind)
+	}
+}
+
+// hasBetterMember reports whether a site that has not caught up should leave its clients to one of the members that
+// can serve. If none has caught up, the furthest one is offered. It stays so, because each change breaks uploads.
+func hasBetterMember(members []*adminv1.TreeMember, site string, offered bool) bool {
+	for _, m := range members {
+		if m.GetSite() != site && !m.GetCatchingUp() && !m.GetReadOnly() {
+			return true
+		}
+	}
+	ahead, _ := memberAhead(members, site)
+	return ahead != "" && !offered
+}
+
+// probeRegistry notices sooner than the monitor that the registry has failed. It also asks a Harbor whether it is
+// read-only: no delivery shows that while all pushes go there.
+func (a *Agent) probeRegistry(ctx context.Context) {
+	if a.Embedded != nil || a.Checks.State().Err != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, balancerTimeout)
+	defer cancel()
+	readOnly, err := a.askReadOnly(ctx)
+	if err != nil {
+		a.monitor.Recheck.Set()
+		return
+	}
+	a.setReadOnly(readOnly)
+}
+
+func (a *Agent) askReadOnly(ctx context.Context) (bool, error) {
+	harbor, err := a.webhooks.Harbor()
+	if harbor == nil || err != nil {
+		return false, a.Registry.Ping(ctx)
+	}
+	return harbor.ReadOnly(ctx)
+}
+
+func (a *Agent) setReadOnly(readOnly bool) {
+	was := a.Checks.Update(func(s *local.RegistryState) { s.ReadOnly = readOnly })
+	if was.ReadOnly && !readOnly {
+		a.queue.Wake(queue.Registry)
+	}
+}

@@ -1,0 +1,207 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+)
+
+const balancerReady = "/readyz?for=balancer"
+
+// startBalancedMasters starts two Harbors, a witness and more sites. hq-a leads, and both masters are offered.
+func startBalancedMasters(t *testing.T, more ...spec) (a, b *site, all map[string]*site) {
+	all = start(t, append([]spec{
+		{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true},
+		{name: "hq-b", group: "hq", fake: true, harbor: true, webhooks: true},
+		{name: "hq-w", group: "hq", extra: witness},
+	}, more...)...)
+	a, b = all["hq-a"], all["hq-b"]
+	for _, project := range []string{"app", "prod", "city", "other"} {
+		a.faulty.SetProject(project, harbortest.Project{})
+	}
+	a.lead()
+	for _, sp := range more {
+		if sp.extra != witness {
+			a.treeSays(sp.name, "synced")
+		}
+	}
+	b.shows("app/web:live", a.push("app/web:live", image(1<<10, 1)))
+	a.waitOffered()
+	b.waitOffered()
+	a.staysOffered(5 * time.Second)
+	return a, b, all
+}
+
+func (s *site) waitOffered() {
+	s.t.Helper()
+	within(s.t, 10*time.Minute, s.name+" is offered", func() error { _, err := s.get(balancerReady); return err })
+}
+
+func (s *site) waitWithdrawn(limit time.Duration, words ...string) {
+	s.t.Helper()
+	within(s.t, limit, s.name+" is withdrawn", func() error {
+		body, err := s.get(balancerReady)
+		if err == nil {
+			return errors.New("it is offered")
+		}
+		return says(body, words...)
+	})
+}
+
+func (s *site) staysOffered(d time.Duration) {
+	s.t.Helper()
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(250 * time.Millisecond) {
+		_, err := s.get(balancerReady)
+		must(s.t, err)
+	}
+}
+
+func (s *site) setReadOnly(on bool) { s.faulty.Turn(func(k *harbortest.Knobs) { k.ReadOnly = on }) }
+
+// masterOutages are the ways in which a master can be away. Each returns the function that ends it.
+var masterOutages = map[string]func(s *site, others ...*site) (end func()){
+	"machine": func(s *site, _ ...*site) func() {
+		s.kill()
+		s.faulty.Stop()
+		return func() { s.faulty.Start(); s.start() }
+	},
+	"registry": func(s *site, _ ...*site) func() {
+		s.faulty.Stop()
+		return s.faulty.Start
+	},
+	"read-only": func(s *site, _ ...*site) func() {
+		s.setReadOnly(true)
+		return func() { s.setReadOnly(false) }
+	},
+	"network": func(s *site, others ...*site) func() {
+		for _, other := range others {
+			s.linkTo(other).Silence()
+		}
+		return func() {
+			for _, other := range others {
+				s.linkTo(other).Heal()
+			}
+		}
+	},
+}
+
+// TestBalancer_ReturningMaster: a master is withdrawn before commands skip it, and offered when it has what it missed.
+func TestBalancer_ReturningMaster(t *testing.T) {
+	for name, begin := range masterOutages {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
+				a, b, all := startBalancedMasters(t)
+				end := begin(a, b, all["hq-w"])
+				b.staysOffered(balancerLease) // also during the election
+				a.waitWithdrawn(time.Second)
+				b.staysOffered(status.OfflineAfter)
+				b.linkTo(a).Shape(32<<10, time.Millisecond)
+				missed := map[string]string{}
+				for _, tag := range []string{"2", "live"} {
+					missed[tag] = b.push("app/web:"+tag, image(mib/2, 1))
+				}
+				b.staysOffered(5 * time.Second)
+
+				end()
+				a.waitOffered()
+				for tag, digest := range missed {
+					if has := a.faulty.Tag("app/web", tag); has != digest {
+						t.Errorf("hq-a is offered with %q under %s, want %s", has, tag, digest)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestBalancer_WipedRegistry(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, _ := startBalancedMasters(t)
+		digest := a.push("app/web:2", image(mib/2, 1))
+		b.shows("app/web:2", digest)
+		b.staysOffered(time.Minute)
+		repair := b.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodPut, "/app/web/"), Status: 500})
+		b.faulty.Wipe()
+		b.waitWithdrawn(time.Minute)
+		for range missedPatience/time.Minute + 2 { // two images fail, so the registry as a whole may be broken
+			time.Sleep(time.Minute)
+			b.waitWithdrawn(time.Second, "lacks images")
+		}
+		repair()
+		b.waitOffered()
+		b.intact("app/web", digest)
+	})
+}
+
+// TestBalancer_OrdinaryPushes: they withdraw no master, and do not keep one out that has what it missed.
+func TestBalancer_OrdinaryPushes(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, _ := startBalancedMasters(t)
+		a.linkTo(b).Shape(64<<10, time.Millisecond)
+		a.push("app/web:2", image(mib, 1))
+		b.staysOffered(30 * time.Second)
+
+		b.kill()
+		missed := a.push("app/web:3", image(mib/2, 1))
+		a.staysOffered(status.OfflineAfter)
+		b.start()
+		b.ready()
+		b.waitWithdrawn(time.Second)
+		time.Sleep(3 * time.Second)
+		a.push("app/model:1", image(8*mib, 1))
+		b.waitOffered()
+		b.intact("app/web", missed)
+		must(t, b.gone("app/model:1"))
+	})
+}
+
+func TestBalancer_ImageThatIsNeverStored(t *testing.T) {
+	for code, limit := range map[int]time.Duration{400: 30 * time.Second, 500: missedPatience + time.Minute} {
+		t.Run(fmt.Sprint(code), func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
+				a, b, _ := startBalancedMasters(t)
+				b.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodPut, "/app/odd/manifests/"), Status: code})
+				a.push("app/odd:1", image(1<<10, 1))
+				b.staysOffered(30 * time.Second)
+
+				b.kill()
+				b.start()
+				began := time.Now()
+				b.waitOffered()
+				if took := time.Since(began); took > limit {
+					t.Errorf("hq-b was offered after %s", took)
+				}
+				b.staysOffered(10 * time.Second)
+			})
+		})
+	}
+}
+
+// TestBalancer_BothBehind: clients are served even if no master has everything, or accepts pushes.
+func TestBalancer_BothBehind(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, all := startBalancedMasters(t)
+		all["hq-w"].waitWithdrawn(time.Second, "witness")
+		a.linkTo(b).Shape(32<<10, time.Millisecond)
+		b.faulty.Stop()
+		a.push("app/web:a", image(4*mib, 1))
+		a.staysOffered(status.OfflineAfter)
+		a.faulty.Stop()
+		b.faulty.Start()
+		b.waitOffered()
+		b.push("app/web:b", image(4*mib, 1))
+		b.staysOffered(status.OfflineAfter)
+		a.faulty.Start()
+		b.staysOffered(time.Minute)
+		must(t, errors.Join(a.gone("app/web:b"), b.gone("app/web:a")))
+
+		a.setReadOnly(true)
+		b.setReadOnly(true)
+		b.staysOffered(30 * time.Second)
+	})
+}

@@ -1,0 +1,84 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// missedPatience is how long a site waits for missed images that may or may not arrive. It covers one more attempt.
+const missedPatience = queue.BackoffMax + time.Minute
+
+// missedImages finds out whether a site has all that was published before it returned. Later pushes do not count:
+// commands wait for the site again, and it would never catch up with busy pipelines.
+type missedImages struct {
+	agent *Agent
+
+	synced   bool
+	revision uint64    // the newest one when the site returned, if synced
+	listed   time.Time // when all records up to that one were delivered or pending; zero: they are not yet
+	expected time.Time // when the site last waited for an image that should arrive
+}
+
+// reset makes the next check take its own time for the site's return.
+func (m *missedImages) reset() { *m = missedImages{agent: m.agent} }
+
+// check returns what the site still lacks, or nil. The leader must already know that the site is back.
+func (m *missedImages) check(ctx context.Context) error {
+	a := m.agent
+	if !m.synced {
+		if !a.Node.CaughtUp() || a.Node.Sync(ctx) != nil {
+			return errNotCompared
+		}
+		m.synced, m.revision = true, a.Node.Catalog().Position().GetRevision()
+	}
+	if m.listed.IsZero() && a.refs.Reached() >= m.revision {
+		m.listed = a.env.Now()
+	}
+	sweepIsDue := len(a.history.Stale) > 0
+	if m.listed.IsZero() || sweepIsDue || a.sweeper.Comparing() {
+		return errReturning
+	}
+	expected, doubtful := m.outlook()
+	if expected || m.expected.IsZero() {
+		m.expected = time.Now()
+	}
+	if expected || doubtful && time.Since(m.expected) < missedPatience {
+		// The answer needs no login, so it names no repository.
+		return fmt.Errorf("the registry lacks images that it has missed; see fanoutctl describe %s", a.Config.Site)
+	}
+	return nil
+}
+
+// outlook reports whether a missed image should still arrive, or else whether one may do so. That is doubtful while
+// Harbor scans it, or if it is the only one that keeps failing. If several fail, the registry as a whole may be broken.
+func (m *missedImages) outlook() (expected, doubtful bool) {
+	failingImage := ""
+	pending, _ := m.agent.refs.PendingRefs()
+	for p := range pending {
+		// A missed tag that has moved again has a later revision, but was pending all the time.
+		isLaterPush := p.GetRevision() > m.revision && p.GetSince().AsTime().After(m.listed)
+		if isLaterPush || states.Of(p).Left() {
+			continue
+		}
+		_, wanted := m.agent.desired.Record(catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()})
+		image := catalog.TagDigest(wanted)
+		awaitsScan := states.Of(p) == states.Waiting && causes.IsPullRule(p.GetTrouble())
+		fails := states.Of(p) == states.Failed || p.GetRefused() // also during the next attempt
+		switch {
+		case awaitsScan, causes.WaitsForSet(p.GetTrouble()): // another tag of the set may never move
+			doubtful = true
+		case fails && causes.LastsForImage(p.GetTrouble()):
+		case fails && (failingImage == "" || failingImage == image):
+			failingImage, doubtful = image, true
+		default:
+			return true, false
+		}
+	}
+	return false, doubtful
+}
