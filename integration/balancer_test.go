@@ -35,6 +35,36 @@ type balancer struct {
 // startBalancer skips the test if HAProxy is not installed.
 func startBalancer(t testing.TB, m *masters) *balancer {
 	t.Helper()
+	for _, s := range []*site{m.a, m.b} {
+		eventually(t, s.name+" is ready for the load balancer", func() error {
+			return answersOK(http.DefaultClient, "http://"+s.http+"/readyz?for=balancer")
+		})
+	}
+	return runBalancer(t, slices.Concat(masterVariables("A", m.a.reg, m.a.http), masterVariables("B", m.b.reg, m.b.http))...)
+}
+
+func answersOK(c *http.Client, address string) error {
+	resp, err := c.Get(address)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return errors.New(resp.Status)
+	}
+	return nil
+}
+
+// masterVariables returns the variables of haproxy.cfg for the addresses of master A or B.
+func masterVariables(letter, registry, agent string) []string {
+	host, port, _ := net.SplitHostPort(agent)
+	prefix := "FANOUT_" + letter
+	return []string{prefix + "_REGISTRY=" + registry, prefix + "_AGENT_HOST=" + host, prefix + "_AGENT_PORT=" + port}
+}
+
+// runBalancer starts HAProxy on a free address, with more variables.
+func runBalancer(t testing.TB, variables ...string) *balancer {
+	t.Helper()
 	path, err := exec.LookPath("haproxy")
 	if err != nil {
 		t.Skip("no haproxy in PATH: apt-get install haproxy")
@@ -44,13 +74,7 @@ func startBalancer(t testing.TB, m *masters) *balancer {
 	free.release()
 	cmd := exec.Command(path, "-db", "-f", filepath.Join("..", "deploy", "haproxy", "haproxy.cfg"))
 	cmd.Env = append(os.Environ(), "FANOUT_LB_BIND="+b.addr)
-	for letter, s := range map[string]*site{"A": m.a, "B": m.b} {
-		host, port, err := net.SplitHostPort(s.http)
-		if err != nil {
-			t.Fatal(err)
-		}
-		cmd.Env = append(cmd.Env, "FANOUT_"+letter+"_REGISTRY="+s.reg, "FANOUT_"+letter+"_AGENT_HOST="+host, "FANOUT_"+letter+"_AGENT_PORT="+port)
-	}
+	cmd.Env = append(cmd.Env, variables...)
 	out := &lockedWriter{mu: &b.mu, w: &b.log}
 	cmd.Stdout, cmd.Stderr = out, out
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -65,11 +89,11 @@ func startBalancer(t testing.TB, m *masters) *balancer {
 		}
 	})
 	eventually(t, "the load balancer answers", func() error {
-		resp, err := http.Get("http://" + b.addr + "/v2/")
+		conn, err := net.Dial("tcp", b.addr)
 		if err != nil {
 			return err
 		}
-		return resp.Body.Close()
+		return conn.Close()
 	})
 	return b
 }
@@ -100,7 +124,7 @@ type lbClient struct {
 }
 
 func (b *balancer) client(i int) *lbClient {
-	addr := fmt.Sprintf("127.0.9.%d", i)
+	addr := fmt.Sprintf("127.0.%d.%d", 9+i/256, i%256)
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(addr)}}
 	tr := &http.Transport{DialContext: dialer.DialContext}
 	b.t.Cleanup(tr.CloseIdleConnections)
@@ -209,11 +233,7 @@ func TestTwoMastersBehindALoadBalancer_Long(t *testing.T) {
 	}
 	lb.says(from, "Server masters/a is DOWN")
 	t.Logf("noticed %s after the agent's end", time.Since(begin).Round(time.Millisecond))
-	// While headquarters elects a root, B isn't ready either, and clients reach any registry that works.
 	m.b.waitReady()
-	if strings.Contains(lb.lines(from), "Server masters/b is DOWN") {
-		lb.says(from, "Server masters/b is UP")
-	}
 	from = len(lb.lines(0))
 	pushAll(m, clients, "down")
 	m.equal(m.b, m.gd)
@@ -230,8 +250,8 @@ func TestTwoMastersBehindALoadBalancer_Long(t *testing.T) {
 	pushAll(m, clients, "back")
 	m.equal(m.a, m.b, m.gd)
 	for _, c := range clients {
-		if met := c.met(from); !slices.Equal(met, []string{home[c]}) {
-			t.Errorf("%s met %v, and met %s before", c.addr, met, home[c])
+		if met := c.met(from); !slices.Equal(met, []string{"masters/b"}) {
+			t.Errorf("%s met %v after A had returned, which would break an upload", c.addr, met)
 		}
 	}
 	m.peace()
@@ -318,7 +338,7 @@ func testUploadThroughBalancer(t *testing.T, m *masters, lb *balancer) {
 }
 
 // testNoAgentReady: while no agent is ready, nothing can be published, but the registries still work, and
-// each client reaches its own master.
+// a client that has moved to B stays there.
 func testNoAgentReady(m *masters, lb *balancer, ofA *lbClient) {
 	m.t.Helper()
 	from := len(lb.lines(0))
@@ -331,7 +351,7 @@ func testNoAgentReady(m *masters, lb *balancer, ofA *lbClient) {
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	if met := ofA.met(from); !slices.Equal(met, []string{"serving/a"}) {
+	if met := ofA.met(from); !slices.Equal(met, []string{"serving/b"}) {
 		m.t.Errorf("%s met %v while no agent was ready", ofA.addr, met)
 	}
 	m.expected["app/late:1"] = digest
