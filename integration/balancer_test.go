@@ -8,7 +8,6 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -295,11 +294,10 @@ func testUploadThroughBalancer(t *testing.T, m *masters, lb *balancer) {
 		return resp
 	}
 	resp := do(http.MethodPost, "http://"+lb.addr+"/v2/app/upload/blobs/uploads/", nil)
-	location, err := url.Parse(resp.Header.Get("Location"))
-	if err != nil || resp.StatusCode != http.StatusAccepted || location.Scheme != "http" || location.Host != "registry.example.com" {
+	location, err := resp.Location()
+	if err != nil || resp.StatusCode != http.StatusAccepted || location.Scheme != "http" || location.Host != lb.addr {
 		t.Fatalf("an upload was answered %d, location %v, %v", resp.StatusCode, location, err)
 	}
-	location.Host = lb.addr
 
 	const size = 4 * mib
 	r, w := io.Pipe()

@@ -191,7 +191,7 @@ func (e *Registry) Run(ctx context.Context) error {
 		hooks.run(hookCtx)
 	}()
 	handler := private(e.cfg.Private).guard(e.admit(e.explain(e.heal(e.garbage.guard(hooks.watch(app))))))
-	handler = e.gate.wrap(e.serveProbe(handler))
+	handler = e.gate.wrap(e.serveProbe(keepClientPort(handler)))
 	if wrap := e.cfg.Env.OrReal().WrapRegistry; wrap != nil {
 		handler = wrap(handler)
 	}

@@ -76,6 +76,10 @@ func (g *gate) refuse(w http.ResponseWriter, r *http.Request, p *rules, err erro
 	case !passwordHelps, errors.Is(err, errAccountPushes), errors.Is(err, errAccountScope):
 		status, code = http.StatusForbidden, "DENIED"
 	case g.givesTokens(p) && expectsToken(r):
+		if shouldAskForPort(r) {
+			askForPort(w, r)
+			return
+		}
 		w.Header().Set("WWW-Authenticate", bearerChallenge(r, err))
 	default:
 		w.Header().Set("WWW-Authenticate", `Basic realm="fanout"`)
@@ -103,18 +107,8 @@ func bearerToken(r *http.Request) (token string, ok bool) {
 
 // bearerChallenge says where to get a token, and for what.
 func bearerChallenge(r *http.Request, err error) string {
-	scheme, host := "http", r.Host
-	if r.TLS != nil {
-		scheme = "https"
-	}
-	// A proxy in front says which address the client used, as the distribution registry expects it.
-	if p := r.Header.Get("X-Forwarded-Proto"); p == "http" || p == "https" {
-		scheme = p
-	}
-	if h, _, _ := strings.Cut(r.Header.Get("X-Forwarded-Host"), ","); h != "" {
-		host = strings.TrimSpace(h)
-	}
-	text := fmt.Sprintf("Bearer realm=%q,service=%q", scheme+"://"+host+tokenPath, host)
+	address := addressOf(r)
+	text := fmt.Sprintf("Bearer realm=%q,service=%q", address.String()+tokenPath, address.Host)
 	if repo := repositoryOf(r); repo != "" {
 		actions := "pull"
 		if isPush(r) {

@@ -1,0 +1,86 @@
+package embedded
+
+import (
+	"net/http"
+	"net/url"
+	"regexp"
+	"strings"
+)
+
+// A request without a port in Host is ambiguous. Its client may have used the default port, or a proxy may have dropped
+// the port, as nginx does with "proxy_set_header Host $host". The addresses in a response must be right in both cases:
+//
+//   - A Link is always relative.
+//   - A Location is made relative: see keepClientPort.
+//   - The realm for tokens must be absolute, so the client is asked for its port: see askForPort.
+//
+// X-Forwarded-Port does not help. Behind a port mapping, proxies set it to a port that clients can't reach.
+
+// addressOf returns the scheme and the host at which the client of a request reaches the registry.
+func addressOf(r *http.Request) *url.URL {
+	address := &url.URL{Scheme: "http", Host: r.Host}
+	if r.TLS != nil {
+		address.Scheme = "https"
+	}
+	// A proxy in front says which address the client used, as the distribution registry expects it.
+	if p := r.Header.Get("X-Forwarded-Proto"); p == "http" || p == "https" {
+		address.Scheme = p
+	}
+	if h, _, _ := strings.Cut(r.Header.Get("X-Forwarded-Host"), ","); h != "" {
+		address.Host = strings.TrimSpace(h)
+	}
+	used, err := url.Parse(r.Referer())
+	if err != nil || r.URL.RawQuery != askedForPort {
+		return address
+	}
+	// The client sends its password to this address, so Referer may neither change the host nor turn TLS off.
+	sameHost := strings.EqualFold(used.Hostname(), address.Hostname())
+	keepsTLS := used.Scheme == "https" || used.Scheme == address.Scheme
+	if sameHost && keepsTLS {
+		address.Scheme, address.Host = used.Scheme, used.Host
+	}
+	return address
+}
+
+// askedForPort is the query of a request that askForPort has redirected.
+const askedForPort = "redirected=1"
+
+// sendsReferer matches the User-Agent of container tools that follow a redirect with Go's HTTP client. Other clients are
+// not redirected: health checks and scripts expect 401 at /v2/, and fanout's own client refuses a redirect there.
+var sendsReferer = regexp.MustCompile(
+	`(?i)^(docker|containers|libpod|buildah|skopeo|cri-o|helm|oras|go-http-client)/|\bgo-containerregistry\b`)
+
+// shouldAskForPort reports whether a client wants to know how to log in, and can tell the port that its request lacks.
+func shouldAskForPort(r *http.Request) bool {
+	isFirstRequest := r.URL.RequestURI() == "/v2/" && r.Referer() == ""
+	return isFirstRequest && addressOf(r).Port() == "" && sendsReferer.MatchString(r.UserAgent())
+}
+
+// askForPort redirects a client to the same path. Its next request has in Referer the whole URL that it has used.
+func askForPort(w http.ResponseWriter, r *http.Request) {
+	http.Redirect(w, r, "/v2/?"+askedForPort, http.StatusTemporaryRedirect)
+}
+
+// keepClientPort wraps a handler, and makes each Location without a port relative. One with a port stays absolute,
+// because scripts use it as it is.
+func keepClientPort(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if isPush(r) || strings.Contains(r.URL.Path, "/blobs/uploads/") { // a pull gets no Location
+			w = relativeLocation{w}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// relativeLocation removes the scheme and the host from a Location that has no port.
+type relativeLocation struct{ http.ResponseWriter }
+
+func (w relativeLocation) WriteHeader(status int) {
+	location, err := url.Parse(w.Header().Get("Location"))
+	if err == nil && location.IsAbs() && location.Port() == "" {
+		w.Header().Set("Location", location.RequestURI())
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w relativeLocation) Unwrap() http.ResponseWriter { return w.ResponseWriter }
