@@ -88,6 +88,8 @@ type Node struct {
 	storing          sync.Mutex // held while stored is written
 	// shared is what SetShared has set; nil if Config.Shared applies.
 	shared atomic.Pointer[string]
+	// externalURL is what SetExternalURL has set; nil if it was not called.
+	externalURL atomic.Pointer[string]
 	// checksums of this member's state, as last requested; nil if none were since New.
 	checksums atomic.Pointer[treev1.Checksums]
 	// reportedMembers are sites that other members call members of the group. Until this member has the

@@ -86,7 +86,27 @@ func (n *Node) SetShared(name string) {
 		return
 	}
 	n.shared.Store(&name)
-	n.own.Changed.Notify() // a follower sends the name with its health
+	n.announceMember()
+}
+
+// SetExternalURL tells the group which address this site's registry gives to its users.
+func (n *Node) SetExternalURL(address string) {
+	before := n.externalURL.Swap(&address)
+	if before == nil || *before != address {
+		n.announceMember()
+	}
+}
+
+func (n *Node) knownExternalURL() string {
+	if address := n.externalURL.Load(); address != nil {
+		return *address
+	}
+	return ""
+}
+
+// announceMember tells the root that the result of member has changed.
+func (n *Node) announceMember() {
+	n.own.Changed.Notify() // a follower sends it with its health
 	if l := n.leadership.Load(); l != nil {
 		l.wake.Notify()
 	}
@@ -248,7 +268,7 @@ func (n *Node) member() *catalogv1.Member {
 	return &catalogv1.Member{
 		Site: n.cfg.Site, Incarnation: n.cfg.Incarnation, RaftAddress: n.cfg.RaftAdvertise,
 		FabricAddress: n.cfg.FabricAdvertise, RegistryType: n.cfg.RegistryType,
-		Shared: n.sharedName(), Level: n.level, RegistryUrls: n.cfg.RegistryURLs,
+		Shared: n.sharedName(), Level: n.level, RegistryUrls: n.cfg.RegistryURLs, ExternalUrl: n.knownExternalURL(),
 	}
 }
 

@@ -128,6 +128,7 @@ func (l *leadership) differences(snap *catalog.Snapshot) []*catalogv1.Change {
 		held[m.Site] = m
 	}
 	for _, m := range l.connected() {
+		m = keepExternalURL(m, held[m.Site])
 		if !proto.Equal(held[m.Site], m) && !snap.Member(m.Site).GetRemoved() {
 			changes = append(changes, &catalogv1.Change{
 				Kind: &catalogv1.Change_SetMember{SetMember: &catalogv1.SetMember{Member: m}}})
@@ -143,6 +144,20 @@ func (l *leadership) differences(snap *catalog.Snapshot) []*catalogv1.Change {
 		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_Prune{Prune: prune}})
 	}
 	return append(changes, l.newGroupChanges(snap, maxBatch-len(changes))...)
+}
+
+// keepExternalURL returns a member with its stored external URL, if it announces none for the same registry. An agent
+// that starts while its registry is down does not know that address.
+func keepExternalURL(announced, stored *catalogv1.Member) *catalogv1.Member {
+	forgotten := announced.GetExternalUrl() == "" && stored.GetExternalUrl() != ""
+	sameRegistry := announced.GetRegistryType() == stored.GetRegistryType() &&
+		slices.Equal(announced.GetRegistryUrls(), stored.GetRegistryUrls())
+	if !forgotten || !sameRegistry {
+		return announced
+	}
+	m := proto.CloneOf(announced)
+	m.ExternalUrl = stored.GetExternalUrl()
+	return m
 }
 
 // newGroupChanges is groupChanges, unless that has found none and nothing that it reads has changed since. Each push

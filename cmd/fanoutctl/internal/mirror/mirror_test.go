@@ -31,8 +31,10 @@ func tree() []*adminv1.TreeGroup {
 		return &adminv1.TreeGroup{Group: path, Members: members}
 	}
 	older := &adminv1.TreeMember{Site: "hq-a", RegistryType: "harbor", Registry: "https://harbor.example.com/"}
+	newer := site("hq-b", "harbor", "https://harbor.example.com")
+	newer.ExternalUrl = "https://harbor.example.com"
 	return []*adminv1.TreeGroup{
-		group("hq", older, site("hq-b", "harbor", "https://harbor.example.com")),
+		group("hq", older, newer),
 		group("hq/gd", site("gd-a", "harbor", "http://gd.example.com", "tools/** infra/tools/**", "old/** flat/*", "** mirror/**")),
 		group("hq/gd/sz", site("sz-off", "embedded", "https://[2001:db8::1]:5000"), site("sz-w", "none", ""),
 			site("sz-b", "embedded", "https://localhost:5000 https://sz.example.com:5000"), site("sz-c", "embedded", "")),

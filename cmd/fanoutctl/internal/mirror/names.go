@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/internal/names/hosts"
 	"github.com/fanout-io/fanout/internal/names/rename"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -29,7 +30,7 @@ func (m *Mirror) setNames(hq *adminv1.TreeGroup, names []string) error {
 			return &advice.Problem{What: "this agent knows no host name of headquarters' registry",
 				Hint: "Name the registry that your manifests use, such as: --name hq.example.com:5000"}
 		}
-		names = append(own, names...)
+		names = slices.Concat(own, m.externalURLs(hq), names)
 	}
 	for _, name := range names {
 		if err := m.addName(name); err != nil {
@@ -37,6 +38,23 @@ func (m *Mirror) setNames(hq *adminv1.TreeGroup, names []string) error {
 		}
 	}
 	return nil
+}
+
+// externalURLs returns the addresses that the Harbors of headquarters give to their users. Behind a load balancer,
+// manifests use these, and not the addresses at which the agents reach their Harbors.
+func (m *Mirror) externalURLs(hq *adminv1.TreeGroup) (urls []string) {
+	hasHarbor := false
+	for _, s := range hq.GetMembers() {
+		hasHarbor = hasHarbor || s.GetRegistryType() == "harbor"
+		if _, err := parseAddress(s.GetExternalUrl()); err == nil {
+			urls = append(urls, s.GetExternalUrl())
+		}
+	}
+	if hasHarbor && len(urls) == 0 {
+		m.warn("the external_url of headquarters' Harbor is not known, so the files may lack the name that your " +
+			"manifests use; if they do, give it with --name")
+	}
+	return slices.DeleteFunc(urls, func(u string) bool { return !hosts.Remote(hosts.OfURL(u)) })
 }
 
 func (m *Mirror) addName(name string) error {

@@ -1548,6 +1548,9 @@ type TreeMember struct {
 	// registry_urls are the addresses under which clients reach the site's registry. Empty: an embedded registry serves
 	// only its own machine, or an agent is older.
 	RegistryUrls []string `protobuf:"bytes,130,rep,name=registry_urls,json=registryUrls,proto3" json:"registry_urls,omitempty"`
+	// external_url is the address that a Harbor of headquarters gives to its users, often that of a load balancer.
+	// Empty: the site has no such Harbor, that Harbor has never answered, or an agent is older.
+	ExternalUrl string `protobuf:"bytes,131,opt,name=external_url,json=externalUrl,proto3" json:"external_url,omitempty"`
 	// shares_registry_with are the other members of the group that use the same registry, or the same storage.
 	SharesRegistryWith []string `protobuf:"bytes,150,rep,name=shares_registry_with,json=sharesRegistryWith,proto3" json:"shares_registry_with,omitempty"`
 	// expiries are the certificates, keys and accounts that the site depends on, and that end.
@@ -1813,6 +1816,13 @@ func (x *TreeMember) GetRegistryUrls() []string {
 		return x.RegistryUrls
 	}
 	return nil
+}
+
+func (x *TreeMember) GetExternalUrl() string {
+	if x != nil {
+		return x.ExternalUrl
+	}
+	return ""
 }
 
 func (x *TreeMember) GetSharesRegistryWith() []string {
@@ -13946,7 +13956,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\ropen_projects\x18\xaa\x01 \x03(\tR\fopenProjects\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x86\r\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaa\r\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -13983,7 +13993,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05since\x18P \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12)\n" +
 	"\x10accepted_missing\x18n \x01(\x04R\x0facceptedMissing\x12)\n" +
 	"\x10accepted_changed\x18o \x01(\x04R\x0facceptedChanged\x12$\n" +
-	"\rregistry_urls\x18\x82\x01 \x03(\tR\fregistryUrls\x121\n" +
+	"\rregistry_urls\x18\x82\x01 \x03(\tR\fregistryUrls\x12\"\n" +
+	"\fexternal_url\x18\x83\x01 \x01(\tR\vexternalUrl\x121\n" +
 	"\x14shares_registry_with\x18\x96\x01 \x03(\tR\x12sharesRegistryWith\x123\n" +
 	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\x12B\n" +
 	"\x0freason_sentence\x18\xa1\x01 \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\x12?\n" +

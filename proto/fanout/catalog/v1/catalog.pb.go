@@ -1331,7 +1331,10 @@ type Member struct {
 	Level uint32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
 	// registry_urls are the addresses under which clients reach the member's registry, such as
 	// "https://gd.example.com:5000". The state machine doesn't use them, and an older agent keeps them as unknown data.
-	RegistryUrls  []string `protobuf:"bytes,9,rep,name=registry_urls,json=registryUrls,proto3" json:"registry_urls,omitempty"`
+	RegistryUrls []string `protobuf:"bytes,9,rep,name=registry_urls,json=registryUrls,proto3" json:"registry_urls,omitempty"`
+	// external_url is the address that a Harbor of headquarters gives to its users, often that of a load balancer.
+	// Empty: not known. The state machine doesn't use it, and an older agent keeps it as unknown data.
+	ExternalUrl   string `protobuf:"bytes,10,opt,name=external_url,json=externalUrl,proto3" json:"external_url,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1427,6 +1430,13 @@ func (x *Member) GetRegistryUrls() []string {
 		return x.RegistryUrls
 	}
 	return nil
+}
+
+func (x *Member) GetExternalUrl() string {
+	if x != nil {
+		return x.ExternalUrl
+	}
+	return ""
 }
 
 // GroupSettings are the settings on which all members of a group must agree.
@@ -9622,7 +9632,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06demand\x18\x03 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\x124\n" +
 	"\apartial\x18\x04 \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartial\"?\n" +
 	"\x05Scope\x126\n" +
-	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\x9a\x02\n" +
+	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\xbd\x02\n" +
 	"\x06Member\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12!\n" +
@@ -9632,7 +9642,9 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\aremoved\x18\x06 \x01(\bR\aremoved\x12\x16\n" +
 	"\x06shared\x18\a \x01(\tR\x06shared\x12\x14\n" +
 	"\x05level\x18\b \x01(\rR\x05level\x12#\n" +
-	"\rregistry_urls\x18\t \x03(\tR\fregistryUrls\"\xcb\x03\n" +
+	"\rregistry_urls\x18\t \x03(\tR\fregistryUrls\x12!\n" +
+	"\fexternal_url\x18\n" +
+	" \x01(\tR\vexternalUrl\"\xcb\x03\n" +
 	"\rGroupSettings\x12D\n" +
 	"\x06labels\x18\x01 \x03(\v2,.fanout.catalog.v1.GroupSettings.LabelsEntryR\x06labels\x12=\n" +
 	"\tsubscribe\x18\x02 \x01(\v2\x1f.fanout.catalog.v1.SubscriptionR\tsubscribe\x12<\n" +

@@ -36,7 +36,7 @@ const (
 	timeout = 30 * time.Second
 )
 
-// Watcher asks this site's Harbor about its projects.
+// Watcher asks this site's Harbor about its projects, and about the address under which users reach them.
 type Watcher struct {
 	Config *config.Config
 	Node   *member.Member

@@ -1,0 +1,48 @@
+package projects
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/harbor"
+)
+
+// WatchExternalURL keeps asking a Harbor of headquarters which address it gives to its users, until ctx ends. The
+// group stores the answer for "fanoutctl mirror".
+func (w *Watcher) WatchExternalURL(ctx context.Context) {
+	client, err := w.Harbor()
+	if client == nil || err != nil || !w.Config.Headquarters() {
+		return // the checks of the registry report the error
+	}
+	for pause := time.Duration(0); wait.Sleep(ctx, pause); {
+		if w.Checks.State().Err != nil {
+			pause = outagePoll
+			continue
+		}
+		address, err := externalURL(ctx, client)
+		if err != nil { // the last answer stays, and "mirror" warns if there is none
+			w.Logger.Debug("Harbor does not report its external URL", "error", err)
+			pause = retryAfter
+			continue
+		}
+		w.Node.SetExternalURL(address)
+		pause = interval
+	}
+}
+
+// externalURL returns Harbor's external_url as SCHEME://HOST[:PORT]. Harbor gives it to each account that can log in.
+func externalURL(ctx context.Context, client *harbor.Client) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	address, err := client.ExternalURL(ctx)
+	if err != nil {
+		return "", err
+	}
+	if !hosts.Valid(hosts.OfURL(address)) {
+		return "", fmt.Errorf("%.100q has no valid host", address)
+	}
+	return harbor.CleanURL(address)
+}
