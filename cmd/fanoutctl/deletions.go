@@ -58,7 +58,7 @@ live release, or all tags of many repositories. Correct the setting, or allow it
 	}
 	allow := a.decideDeletionsCommand("allow", "Delete the tags at every site",
 		`Delete the tags at every site, as with "fanoutctl unpublish". Within holds.duration, "fanoutctl undo"
-restores a tag.
+restores a tag. --all selects only the deletions that are held, so name the tags that are lost.
 
 With --group, or with --all at an agent below headquarters, allow the changed subscription of that
 group. Only its sites remove tags then.`,
@@ -80,7 +80,10 @@ group. Only its sites remove tags then.`,
 	}
 	cmd.AddCommand(a.decideDeletionsCommand("restore", "Restore the tags in the registry they were deleted from",
 		`Restore the tags in the registry they were deleted from, with the images that the catalog has for
-them.`,
+them.
+
+--all restores the deletions that are held, and the tags that one registry of headquarters has lost,
+for example by a restore of its database. "fanoutctl deletions list" marks both.`,
 		func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error) {
 			r, err := client.Call(ctx, c.RestoreDeletions, &adminv1.RestoreDeletionsRequest{Refs: refs, All: all})
 			return &view.Settled{Settled: r.GetSettled(), What: "will be restored"}, err

@@ -55,6 +55,23 @@ func (s *Snapshot) Lapsed(ref Ref, site string) bool {
 	return d.GetExpires() && !d.GetRestore()
 }
 
+// NotLapsed returns the members that have a registry in which a tag has not lapsed. Members that share a storage count
+// as one registry.
+func (s *Snapshot) NotLapsed(ref Ref) (sites []string) {
+	members := s.Members()
+	for _, m := range members {
+		lapsedThere := func(other *catalogv1.Member) bool {
+			sameStorage := other.Site == m.Site || m.Shared != "" && other.Shared == m.Shared
+			return sameStorage && s.Lapsed(ref, other.Site)
+		}
+		hasRegistry := m.Incarnation != "" && m.RegistryType != "none"
+		if hasRegistry && !slices.ContainsFunc(members, lapsedThere) {
+			sites = append(sites, m.Site)
+		}
+	}
+	return sites
+}
+
 // Expiry decides which records of headquarters expire. It caches its results, and is not safe for concurrent use.
 type Expiry struct {
 	snap     *Snapshot
@@ -137,13 +154,8 @@ func (x *Expiry) Due(rec *catalogv1.Record) bool {
 	if rec == nil || Tombstone(rec) || Optional(rec) {
 		return false
 	}
-	members := x.snap.Members()
 	lapsed := func(m *catalogv1.Member) bool { return x.snap.Lapsed(RefOf(rec), m.Site) }
-	has := func(m *catalogv1.Member) bool {
-		shares := func(other *catalogv1.Member) bool { return m.Shared != "" && other.Shared == m.Shared && lapsed(other) }
-		return m.Incarnation != "" && m.RegistryType != "none" && !lapsed(m) && !slices.ContainsFunc(members, shares)
-	}
-	return slices.ContainsFunc(members, lapsed) && !slices.ContainsFunc(members, has) && !x.Lasts(rec)
+	return slices.ContainsFunc(x.snap.Members(), lapsed) && len(x.snap.NotLapsed(RefOf(rec))) == 0 && !x.Lasts(rec)
 }
 
 // MayLeave reports whether a record has expired, and neither a pin nor a live release has or needs its image.

@@ -296,6 +296,8 @@ type Deletion struct {
 	Site    string     `json:"site"`
 	NotedAt *time.Time `json:"notedAt,omitempty"`
 	State   string     `json:"state"`
+	// Lost means that the tag is recent, and that another registry of headquarters still has it.
+	Lost bool `json:"lost,omitempty"`
 }
 
 // DeletionsOf converts a response.
@@ -306,7 +308,7 @@ func DeletionsOf(r *adminv1.DeletionsResponse) Deletions {
 	}
 	for _, d := range r.GetDeletions() {
 		doc.Deletions = append(doc.Deletions, Deletion{Ref: d.GetRef(), Digest: d.GetDigest(),
-			Site: d.GetSite(), NotedAt: moment(d.GetNotedAt()), State: d.GetState()})
+			Site: d.GetSite(), NotedAt: moment(d.GetNotedAt()), State: d.GetState(), Lost: d.GetLost()})
 	}
 	return doc
 }
@@ -343,9 +345,14 @@ func (d Deletions) Text(s Style) string {
 
 func (d Deletions) atHeadquarters(s Style) string {
 	rows := make([][]cell, 0, len(d.Deletions))
-	held := 0
+	held, lost := 0, 0
 	for _, x := range d.Deletions {
-		rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(x.State), plain(stamp(x.NotedAt)), plain(x.Digest)})
+		state := x.State
+		if x.Lost {
+			state += " (lost)"
+			lost++
+		}
+		rows = append(rows, []cell{plain(x.Ref), plain(x.Site), plain(state), plain(stamp(x.NotedAt)), plain(x.Digest)})
 		if x.State == "held" {
 			held++
 		}
@@ -354,6 +361,11 @@ func (d Deletions) atHeadquarters(s Style) string {
 	if held > 0 {
 		text += "\n" + Plural(held, "deletion") + " held. To delete the tags at every site, run: fanoutctl deletions allow REF… | --all\n" +
 			"To restore the tags, run: fanoutctl deletions restore REF… | --all\n"
+	}
+	if lost > 0 {
+		text += "\n" + Plural(lost, "tag") + " lost. To restore the tags, run: fanoutctl deletions restore REF… | --all\n" +
+			"If they were deleted on purpose, delete them in the other registries of headquarters, too.\n" +
+			"To delete them at every site, run: fanoutctl deletions allow REF…\n"
 	}
 	return text
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// This file and problems_site.go decide what needs attention. Sites report facts, and ProblemsOf turns them into a list.
+// The files problems*.go decide what needs attention. Sites report facts, and ProblemsOf turns them into a list.
 // Commands, the web page and the metrics only present that list, and leaders store its history. The program that
 // presents the list computes it, so it is also right for agents of older versions.
 
@@ -41,6 +41,10 @@ type Problem struct {
 	Affected []string `json:"affected,omitempty"`
 	// Sentences are Summary and Fix for translations. A summary without one is translated by Cause and Args.
 	Sentences Sentences `json:"sentences,omitzero"`
+}
+
+func (p *Problem) setSummary(summary *sentence.Sentence) {
+	p.Summary, p.Sentences.Summary = summary.GetText(), convertSentence(summary)
 }
 
 func (p *Problem) setFix(fix *sentence.Sentence) {
@@ -108,6 +112,10 @@ func ProblemsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deleti
 		l.add(Problem{Cause: "access-open", Severity: SeverityDecision, Since: t.AccessOpenSince,
 			Summary: "no roles apply, so everybody may do everything", Command: "fanoutctl access apply -f FILE"})
 	}
+	for _, g := range t.Groups {
+		l.addMixedProjects(g)
+		l.addLostTags(g)
+	}
 	l.addOpenProjects(t)
 	return l.all
 }
@@ -119,10 +127,21 @@ const maxNamedProjects = 10
 // follows the manual has it, and an upgrade must not change the exit code of status.
 func (l *problemList) addOpenProjects(t Tree) {
 	var projects, groups []string
+	var byHand, bySettings *sentence.Sentence
 	for _, g := range t.Groups {
-		if len(g.OpenProjects) > 0 {
-			projects, groups = append(projects, g.OpenProjects...), append(groups, g.Group)
+		if len(g.OpenProjects) == 0 {
+			continue
 		}
+		projects, groups = append(projects, g.OpenProjects...), append(groups, g.Group)
+		hasEmbedded := slices.ContainsFunc(g.Members, func(m Member) bool { return m.RegistryType == "embedded" })
+		if parentPath(g.Group) == "" && !hasEmbedded { // no agent changes a project of headquarters
+			byHand = sentence.New("fix-private-open-headquarters", "make %s private in each Harbor of headquarters",
+				sentence.List(g.OpenProjects, maxNamedProjects))
+			continue
+		}
+		bySettings = sentence.New("fix-private-open", "create a pull account, and set pull: {private: login} in a Group document; "+
+			"at a Harbor below headquarters, also run fanoutctl harbor setup --follow-private; "+
+			"if this is meant, set pull: {private: open}")
 	}
 	if len(groups) == 0 {
 		return
@@ -131,8 +150,7 @@ func (l *problemList) addOpenProjects(t Tree) {
 	named := phrase.List(slices.Compact(projects), maxNamedProjects)
 	p := Problem{Cause: causePrivateOpen, Severity: SeverityAdvice, Affected: groups, Args: map[string]string{"projects": named},
 		Summary: "private projects can be pulled without a login: " + named}
-	p.setFix(sentence.New("fix-private-open", "create a pull account, and set pull: {private: login} in a Group document; "+
-		"at a Harbor, also run fanoutctl harbor setup --follow-private; if this is meant, set pull: {private: open}"))
+	p.setFix(sentence.Join(byHand, bySettings))
 	l.add(p)
 }
 

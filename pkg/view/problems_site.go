@@ -164,7 +164,7 @@ func (e Expiry) problems(kind notice.Kind, now *time.Time) []Problem {
 	if level != notice.Over {
 		summary, p.Command = sentence.New("expires-in", "%s expires in %s", texts.what, span(left)), "fanoutctl doctor"
 	}
-	p.Summary, p.Sentences.Summary = summary.GetText(), convertSentence(summary)
+	p.setSummary(summary)
 	p.setFix(texts.fix)
 	return []Problem{p}
 }

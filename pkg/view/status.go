@@ -183,7 +183,8 @@ func (d Status) item(alike []Problem) statusItem {
 	if len(affected) > 0 {
 		item.Summary += "; this also affects " + phrase.List(affected, statusNames)
 	}
-	if first.Args["end"] != "" {
+	commandIsNotEnough := first.Args["end"] != "" || first.Cause == causeVisibility || first.Cause == causeTagsLost
+	if commandIsNotEnough {
 		item.Summary += "; " + first.Fix
 	}
 	if len(alike) == 1 && d.WholeFabric { // at headquarters, describe needs a role for all groups

@@ -43,7 +43,7 @@ func (p Picture) todos() *todos {
 			for _, group := range x.Affected {
 				out.add(group, x.Summary+"; "+x.Fix)
 			}
-		case x.Subject.Site == "" && x.Fix != "": // no row shows it
+		case x.Subject.Site == "" && x.Fix != "", x.Cause == causeTagsLost: // no row shows it
 			out.add(x.Subject.name(), x.Summary+"; "+x.Fix)
 		case x.Severity != SeverityDecision: // decisions have paragraphs of their own
 			out.add(x.Subject.name(), x.Fix)

@@ -54,6 +54,9 @@ type Group struct {
 	DisplayName string `json:"displayName,omitempty"`
 	// OpenProjects are private at headquarters, but a site of the group serves them without a login.
 	OpenProjects []string `json:"openProjects,omitempty"`
+	// MixedProjects and LostTags are differences between the registries of headquarters.
+	MixedProjects []mixedProject `json:"mixedProjects,omitempty"`
+	LostTags      []lostTags     `json:"lostTags,omitempty"`
 	// Sentences are the texts above, for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
@@ -171,7 +174,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 			Worst: g.GetWorst(), WorstAt: g.GetWorstAt(), BytesLeft: g.GetBytesLeft(),
 			EtaSeconds: finite(g.GetEtaSeconds()), DetachedSince: moment(g.GetDetachedSince()),
 			Answers: g.GetAnswers(), DisplayName: g.GetDisplayName(), Sentences: groupSentences(g),
-			OpenProjects: g.GetOpenProjects(),
+			OpenProjects: g.GetOpenProjects(), MixedProjects: mixedProjectsOf(g), LostTags: lostTagsOf(g),
 		}
 		if doc.Labels == nil {
 			doc.Labels = map[string]string{}

@@ -150,8 +150,16 @@ var samples = map[string]sample{
 		m.ExistingImages, m.ExistingSince = 3, timestamppb.Now()
 	}},
 	"access-open": {"access apply", "角色", "", func(f *Facts, _ *adminv1.TreeMember) { f.Tree.AccessOpenSince = timestamppb.Now() }},
-	"private-open": {"payroll", "私有项目", "hq: private projects", func(f *Facts, _ *adminv1.TreeMember) {
+	"private-open": {"payroll", "私有项目", "payroll; make payroll private in each Harbor", func(f *Facts, _ *adminv1.TreeMember) {
 		f.Tree.Groups[0].OpenProjects = []string{"payroll"}
+	}},
+	"visibility-differs": {"private at hq-a", "在 hq-a 是私有的", "make shop private at hq-b", func(f *Facts, _ *adminv1.TreeMember) {
+		f.Tree.Groups[0].MixedProjects = []*adminv1.MixedProject{
+			{Project: "shop", PrivateAt: []string{"hq-a"}, PublicAt: []string{"hq-b"}},
+		}
+	}},
+	"tags-lost": {"lost 14 of", "丢失了 14 个标签", "deletions restore --all", func(f *Facts, _ *adminv1.TreeMember) {
+		f.Tree.Groups[0].LostTags = []*adminv1.LostTags{{Site: "hq-a", Count: 14, KeptAt: []string{"hq-b"}, Since: timestamppb.Now()}}
 	}},
 	"no-parent": {"not attached", "上级", "not attached", func(f *Facts, _ *adminv1.TreeMember) {
 		f.Tree.CutOff = &treev1.CutOff{Group: "hq"}

@@ -32,22 +32,28 @@ const zh = {
   "settings-faulty": "部分配置无法按预期生效：请修正",
   "signing-key-expires": "签名密钥的有效期至 {end}",
   "subscription-waits": "订阅变更待确认",
+  "tags-lost": "镜像仓库丢失了总部其他镜像仓库仍有的标签",
   "unreachable": "无法取得联系",
+  "visibility-differs": "项目在总部的一个 Harbor 中是私有的，在另一个中是公开的",
 };
 
 // The summary of these causes only says which agent misses the reports.
 const silences = ["unreachable", "not-heard-of"];
 
+// The sentences of these causes name more than the table does.
+const detailed = ["tags-lost", "visibility-differs"];
+
 /**
  * problemWords returns the summary and the fix.
- * @param {{cause: string, state?: string, summary: string, fix?: string, args: Record<string, string>}} p
+ * @param {{cause: string, state?: string, summary: string, fix?: string, args: Record<string, string>, sentences?: {summary?: object}}} p
  * @param {boolean} general asks for texts that fit each problem with this cause
  */
 export function problemWords(p, general) {
   const hasOwnWords = p.state && p.summary && !silences.includes(p.cause); // those of a site or a rollout
+  const hasDetails = detailed.includes(p.cause) && p.sentences?.summary;
   if (language() !== "zh" || !zh[p.cause]) return (general && causeWords(p)) || [reasonOf(p), fixOf(p)];
   // causes.js describes the cause at a ref, which must not stand in for the words about a group.
-  if (hasOwnWords && !general) return [reasonOf({ ...p, cause: "" }), fixOf(p)];
+  if ((hasOwnWords || hasDetails) && !general) return [reasonOf({ ...p, cause: "" }), fixOf(p)];
   const summary = zh[p.cause].replace(/\{(\w+)\}/g, (_, name) => (name === "end" ? stamp(p.args.end) : p.args[name]));
   return [summary, fixOf(p)];
 }

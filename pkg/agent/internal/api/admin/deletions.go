@@ -40,7 +40,8 @@ func (s *CatalogHandlers) deletions(
 	resp := &adminv1.DeletionsResponse{Subscriptions: s.waitingSubscriptions()}
 	var last catalog.Ref
 	last.Repository, last.Tag, _ = strings.Cut(req.GetAfter(), ":")
-	for d := range s.Node.Catalog().DeletionsAfter(last) {
+	snap := s.Node.Catalog()
+	for d := range snap.DeletionsAfter(last) {
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
 		if limit := int(req.GetLimit()); limit > 0 && len(resp.Deletions) >= limit && ref != last {
 			resp.Next = last.String()
@@ -49,15 +50,15 @@ func (s *CatalogHandlers) deletions(
 		last = ref
 		_, rec := s.Desired.Record(ref)
 		info := &adminv1.DeletionInfo{Ref: ref.String(), Digest: rec.GetTarget().GetDigest(), Site: d.GetSite(),
-			NotedAt: d.GetNotedAt(), State: overview.DeletionState(d)}
+			NotedAt: d.GetNotedAt(), State: overview.DeletionState(d), Lost: overview.IsLost(snap, d)}
 		resp.Deletions = append(resp.Deletions, info)
 	}
 	return resp, nil
 }
 
-// selectDeletions returns the refs that a user named, or all refs whose deletion waits for approval. A deletion of each
-// must be listed.
-func (s *CatalogHandlers) selectDeletions(refs []string, all bool) ([]catalog.Ref, error) {
+// selectDeletions returns the refs that a user named, and those with a deletion that also selects. A deletion of each
+// named ref must be listed.
+func (s *CatalogHandlers) selectDeletions(refs []string, also func(*catalogv1.Deletion) bool) ([]catalog.Ref, error) {
 	snap := s.Node.Catalog()
 	named := map[catalog.Ref]bool{}
 	for _, text := range refs {
@@ -70,7 +71,7 @@ func (s *CatalogHandlers) selectDeletions(refs []string, all bool) ([]catalog.Re
 	var out []catalog.Ref
 	for d := range snap.AllDeletions() { // those of one ref follow each other
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-		if (named[ref] || all && d.GetHeld()) && (len(out) == 0 || out[len(out)-1] != ref) {
+		if (named[ref] || also(d)) && (len(out) == 0 || out[len(out)-1] != ref) {
 			out = append(out, ref)
 		}
 		delete(named, ref)
@@ -99,7 +100,8 @@ func (s *CatalogHandlers) AllowDeletions(
 func (s *CatalogHandlers) allowDeletions(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest, actor string,
 ) (*adminv1.AllowDeletionsResponse, error) {
-	refs, err := s.selectDeletions(req.GetRefs(), req.GetAll())
+	// Lost tags must be named: nobody has asked for their deletion at all sites.
+	refs, err := s.selectDeletions(req.GetRefs(), func(d *catalogv1.Deletion) bool { return req.GetAll() && d.GetHeld() })
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +131,10 @@ func (s *CatalogHandlers) RestoreDeletions(
 func (s *CatalogHandlers) restoreDeletions(
 	ctx context.Context, req *adminv1.RestoreDeletionsRequest, actor string,
 ) (*adminv1.RestoreDeletionsResponse, error) {
-	refs, err := s.selectDeletions(req.GetRefs(), req.GetAll())
+	snap := s.Node.Catalog()
+	refs, err := s.selectDeletions(req.GetRefs(), func(d *catalogv1.Deletion) bool {
+		return req.GetAll() && (d.GetHeld() || overview.IsLost(snap, d))
+	})
 	if err != nil {
 		return nil, err
 	}

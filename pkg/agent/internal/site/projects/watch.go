@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/wait"
@@ -23,11 +24,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
+	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 const (
 	// interval is how often Harbor is asked which of its projects are public.
 	interval = 5 * time.Minute
+	// compareInterval replaces it while headquarters has several Harbors. Their differences are a problem, which should
+	// end soon after a person has fixed it.
+	compareInterval = 30 * time.Second
 	// minInterval is the least time between two such questions, and between two updates of the access table.
 	minInterval = 200 * time.Millisecond
 	// outagePoll is how soon the end of an outage of Harbor is noticed. That needs no request.
@@ -61,7 +66,7 @@ func (w *Watcher) Run(ctx context.Context) {
 	}
 	failed := false
 	for pause := time.Second; ; {
-		if _, alive := w.Again.Wait(ctx, minInterval, pause); !alive {
+		if !w.awaitTurn(ctx, pause) {
 			return
 		}
 		// Harbor answers a wrong login with the public projects alone, so it is not asked while the login fails.
@@ -81,6 +86,28 @@ func (w *Watcher) Run(ctx context.Context) {
 		w.last.Store(projects)
 		w.Report.Set()
 	}
+}
+
+// hasOtherHarbor reports whether this site is at headquarters, and another member there has another Harbor.
+func (w *Watcher) hasOtherHarbor() bool {
+	snap := w.Node.Catalog()
+	storage := snap.Member(w.Config.Site).GetShared()
+	return w.Config.Headquarters() && slices.ContainsFunc(snap.Members(), func(m *catalogv1.Member) bool {
+		sameRegistry := m.GetSite() == w.Config.Site || storage != "" && m.GetShared() == storage
+		return m.GetRegistryType() == registry.TypeHarbor && !sameRegistry
+	})
+}
+
+// awaitTurn waits until Harbor should be asked, at most for a pause. It returns false when ctx ends. It waits in steps,
+// because a second Harbor may join meanwhile.
+func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) bool {
+	for left := pause; left > 0; left -= compareInterval {
+		prompted, alive := w.Again.Wait(ctx, minInterval, min(left, compareInterval))
+		if prompted || !alive || w.hasOtherHarbor() {
+			return alive
+		}
+	}
+	return true
 }
 
 // list returns all projects at headquarters. Other reports cross a metered link, so they have only the public

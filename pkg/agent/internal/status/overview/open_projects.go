@@ -52,7 +52,10 @@ func (o *Overview) addOpenProjects(groups []*adminv1.TreeGroup, sites map[string
 			bySettings[key] = examples
 		}
 		for _, repo := range examples {
-			servesOpenly := func(h *treev1.SiteHealth) bool { return servesWithoutLogin(h, g, repo) }
+			servesOpenly := func(h *treev1.SiteHealth) bool {
+				hasOwnProblem := isPublicInMixed(g, h.GetSite(), naming.ProjectOf(repo))
+				return !hasOwnProblem && servesWithoutLogin(h, g, repo)
+			}
 			if slices.ContainsFunc(sites[g.GetGroup()], servesOpenly) {
 				g.OpenProjects = append(g.OpenProjects, naming.ProjectOf(repo))
 			}

@@ -42,6 +42,9 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 			g.State, g.Reason, g.Position = string(states.Degraded), t.GetNoRoot(), o.Node.Catalog().Position()
 		}
 		out := o.TreeGroup(g, sites[path], head)
+		if path == o.Config.Group && o.Config.Headquarters() {
+			out.MixedProjects, out.LostTags = mixedProjects(sites[path]), lostTags(o.Node.Catalog())
+		}
 		t.Groups, out.DisplayName = append(t.Groups, out), names[path]
 	}
 	o.addEstimates(t.GetGroups(), view.Groups)
