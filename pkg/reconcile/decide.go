@@ -35,6 +35,9 @@ type Facts struct {
 	// report also named the image of Theirs.
 	DeletionReported, ImageDeleted bool
 
+	// DatesTags means that the registry can tell since when a tag shows its image.
+	DatesTags bool
+
 	// Index means that the target of Theirs is an index of platforms.
 	Index bool
 	// LacksPlatforms means that this site delivered fewer platforms of it than it subscribes to now.
@@ -87,6 +90,8 @@ const (
 	LeftWithImage
 	// HasTarget: does the repository have the manifest of Theirs, under whatever tag?
 	HasTarget
+	// PredatesTarget: does the registry say that the tag has shown Ours since before it showed Theirs?
+	PredatesTarget
 )
 
 // Next is the next step for a ref.
@@ -153,7 +158,7 @@ func Decide(f Facts) Decision {
 	}
 	rules := []func(){
 		d.overwritten, d.newest, d.platforms, d.expiry, d.signature, d.refill, d.sweep, d.announced, d.losses,
-		d.earlierImage, d.intact, d.conflict, d.freeze, d.shared,
+		d.earlierImage, d.intact, d.setBack, d.conflict, d.freeze, d.shared,
 	}
 	if f.Shadow {
 		rules = []func(){d.overwritten, d.deletedUnseen, d.onlyPublish, d.sweep, d.announced, d.intact, d.byUser}
@@ -334,6 +339,32 @@ func (d *decider) intact() {
 	if intact, answered := d.ask(IsIntact); answered && !intact {
 		d.Next = Distrust
 	}
+}
+
+// setBack does not publish an image that a backup has brought back, where the marker has missed the restore. This site saw
+// the tag show Theirs. So a push would be newer than that, while a backup has the time of the earlier push.
+func (d *decider) setBack() {
+	if d.Action != Publish || !d.DatesTags || !d.live() {
+		return
+	}
+	showedTheirs := d.Base.Digest == catalog.TagDigest(d.Theirs)
+	notified := known(d.PushedAt) && !d.surelyBefore(latestPush(d.Theirs))
+	if !showedTheirs || notified {
+		return
+	}
+	predates, _ := d.ask(PredatesTarget)
+	if !predates {
+		return
+	}
+	if !slices.Contains(d.Theirs.GetHistory(), d.Ours.Digest) {
+		// An unknown image may be a push to a registry whose clock is behind. A push leaves the image that it replaces.
+		hasTarget, answered := d.ask(HasTarget)
+		if hasTarget || !answered {
+			return
+		}
+	}
+	d.Distrusted = true
+	d.Verdict = Merge(d.Input)
 }
 
 // conflict waits for the notification that says when the tag was pushed, since that may resolve the conflict.

@@ -31,6 +31,7 @@ var decideWords = map[string]func(*reconcile.Facts){
 	"accept":    func(f *reconcile.Facts) { f.Drift = reconcile.Drift{Changed: "accept", Deleted: "accept"} },
 	"notified":  func(f *reconcile.Facts) { f.PushedAt = pushTime.Add(time.Second) },
 
+	"dated":         func(f *reconcile.Facts) { f.DatesTags = true },
 	"swept":         func(f *reconcile.Facts) { f.Swept = true },
 	"shadow":        func(f *reconcile.Facts) { f.Shadow = true },
 	"frozen":        func(f *reconcile.Facts) { f.Frozen = true },
@@ -60,6 +61,7 @@ var (
 	questionNames = []string{
 		reconcile.HasPlatforms: "platforms", reconcile.IsListed: "listed", reconcile.IsIntact: "intact",
 		reconcile.ChangedByUser: "user", reconcile.HasReferrers: "referrers", reconcile.HasTarget: "target",
+		reconcile.PredatesTarget: "predates",
 	}
 	nextNames = []string{
 		reconcile.Act: "act", reconcile.Ask: "ask", reconcile.Requeue: "requeue", reconcile.Pause: "pause",
@@ -129,6 +131,16 @@ func TestDecide(t *testing.T) {
 			{"below accept gone live only", "act deliver warn"},
 			{"below accept X newest live", "act accept"},
 			{"below report gone newest live -listed", "act report"},
+		},
+		"a tag that a backup has set back": {
+			{"H +intact", "act publish"},
+			{"H dated +intact", "ask predates"},
+			{"H dated notified +intact", "act publish"},
+			{"H dated +intact -predates", "act publish"},
+			{"H dated +intact +predates", "act deliver"},
+			{"X dated +intact +predates", "ask target"},
+			{"X dated +intact +predates +target", "act publish"},
+			{"X dated 4s +intact +predates -target", "act conflict disputed"},
 		},
 		"platforms": {
 			{"below index lacks", "act deliver"},

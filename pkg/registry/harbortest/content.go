@@ -90,7 +90,8 @@ func (h *Harbor) PutManifest(repo, tag, mediaType string, content []byte) string
 func (h *Harbor) SetTag(repo, tag, digest string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.repo(repo).tags[tag] = digest; digest == "" {
+	h.repo(repo).putTag(tag, digest, h.cfg.now())
+	if digest == "" {
 		delete(h.repo(repo).tags, tag)
 	}
 	h.touch(repo)

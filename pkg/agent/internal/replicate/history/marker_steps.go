@@ -68,8 +68,8 @@ func (h *History) lostStep(ctx context.Context, known Counts) (bool, error) {
 }
 
 // warnIfCollected says so if a collection has removed the last step before a new marker replaced it. That hides a restore,
-// after which headquarters takes old tags for pushes, and missing ones for deletions. To assume a restore would be worse:
-// the agent would overwrite what was pushed while it was away.
+// after which headquarters takes missing tags for deletions, and deleted ones for pushes. To assume a restore would be
+// worse: the agent would overwrite what was pushed while it was away.
 func (h *History) warnIfCollected(ctx context.Context, replaced Steps) {
 	if replaced.Last == "" || !h.Config.Headquarters() {
 		return

@@ -67,6 +67,7 @@ func (k *Keeper) gather(f *facts, observed string) {
 		Overwritten: k.Publisher.Overwritten(f.ref, f.wanted, f.state, observed),
 		Announced:   k.Announced.Expects(f.key, observed),
 		Deletion:    snap.Deletion(f.ref, k.Config.Site),
+		DatesTags:   k.Config.Registry.Type == registry.TypeHarbor,
 
 		Index:          desired.IsIndex(f.wanted.GetTarget()),
 		LacksPlatforms: !f.state.HasPlatforms(f.wanted, k.Desired.Platforms),
@@ -148,11 +149,27 @@ func (k *Keeper) answer(ctx context.Context, f *facts, q reconcile.Question) (bo
 		return !has, err
 	case reconcile.HasTarget:
 		return HasManifest(ctx, k.Registry, f.ref.Repository, catalog.TagDigest(f.wanted))
+	case reconcile.PredatesTarget:
+		return k.predatesTarget(ctx, f)
 	case reconcile.HasReferrers:
 		unlisted, err := k.Publisher.UnlistedReferrers(ctx, f.ref, f.wanted)
 		return len(unlisted) == 0, err
 	}
 	return false, fmt.Errorf("unknown question %d about %s", q, f.ref)
+}
+
+// predatesTarget reports whether the registry dates a tag before the push of its record, and before this site saw that
+// record there. These times come from different clocks, and both must agree.
+func (k *Keeper) predatesTarget(ctx context.Context, f *facts) (bool, error) {
+	pushed, err := k.Registry.PushTime(ctx, f.ref.Repository, f.ref.Tag, f.observed)
+	if errors.Is(err, registry.ErrUnavailable) || ctx.Err() != nil {
+		return false, cmp.Or(err, ctx.Err())
+	}
+	if pushed.IsZero() { // for example, the account may not read artifacts
+		return false, nil
+	}
+	latest := pushed.Add(f.ClockBound)
+	return latest.Before(catalog.OrderedAt(f.wanted)) && latest.Before(f.state.At), nil
 }
 
 // HasManifest reports whether a repository has a manifest, even if the registry refuses to serve it.

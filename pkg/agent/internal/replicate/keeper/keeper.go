@@ -58,6 +58,7 @@ type Registry interface {
 	CheckPlatforms(ctx context.Context, ref catalog.Ref, digest string) error
 	HandleRefusal(ctx context.Context, ref catalog.Ref, digest string, refusal error) *causes.RefusedError
 	IsListed(context.Context, catalog.Ref) (bool, error)
+	PushTime(ctx context.Context, repo, tag, digest string) (time.Time, error)
 }
 
 // Deliverer changes tags in the registry. *deliver.Deliverer implements it.

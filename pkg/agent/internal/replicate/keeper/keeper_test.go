@@ -141,6 +141,10 @@ func (s *site) AwaitsPush(queue.Key, string) bool                               
 func (s *site) FetchAhead(context.Context, catalog.Ref) error                      { return nil }
 func (*site) Overwritten(catalog.Ref, *catalogv1.Record, refs.Stored, string) bool { return false }
 
+func (s *site) PushTime(context.Context, string, string, string) (time.Time, error) {
+	return time.Time{}, nil
+}
+
 func (s *site) Look(context.Context, catalog.Ref) (string, error, error) { return s.shows, nil, nil }
 func (*site) CheckPlatforms(context.Context, catalog.Ref, string) error  { return nil }
 
