@@ -25,12 +25,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// These are causes of errors in All.
-const (
-	CauseNoAccount = "account-missing" // the site has no account for its registry
-	CauseReadOnly  = "read-only"
-	CauseNoPush    = "registry-takes-no-push"
-)
+// CauseNoAccount is the cause of an error in All: the site has no account for its registry.
+const CauseNoAccount = "account-missing"
 
 // These causes are no errors: a site waits for something, or is meant to differ. The causes of errors are in All.
 const (
@@ -174,7 +170,7 @@ var All = []Cause{
 	{"immutable-tag", when(opsTag, of(registry.ErrImmutable)),
 		"a rule of the registry makes {ref} immutable",
 		"change the rule for immutable tags of {there} in {registry}"},
-	{CauseReadOnly, when(opsChange, of(registry.ErrReadOnly)),
+	{"read-only", when(opsChange, of(registry.ErrReadOnly)),
 		"the registry is in read-only mode",
 		"turn off read-only mode in {registry}"},
 	{"proxy-cache", when(opsNamed, of(registry.ErrProxyCache)),
@@ -269,7 +265,7 @@ var All = []Cause{
 	{"registry-deletes-not", when(opsDelete, of(registry.ErrUnsupported)),
 		"deletion is disabled in the registry",
 		"enable deletion in {registry}"},
-	{CauseNoPush, when(opsWrite, answered(http.StatusMethodNotAllowed, http.StatusMethodNotAllowed)),
+	{"registry-takes-no-push", when(opsWrite, answered(http.StatusMethodNotAllowed, http.StatusMethodNotAllowed)),
 		"the registry accepts no pushes; it may be a mirror",
 		"set registry.url of {site} to a registry that accepts pushes, and restart its agent"},
 	{"manifest-refused", when(opsPut, otherManifest),
