@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"net"
 	"os"
 	"path/filepath"
@@ -361,7 +362,7 @@ func serve(t *testing.T, f adminv1.AdminServiceServer, l net.Listener, id *ident
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		if err := s.Serve(l); err != nil {
+		if err := s.Serve(l); err != nil && !errors.Is(err, grpc.ErrServerStopped) { // a short test may end first
 			t.Errorf("serving: %v", err)
 		}
 	}()

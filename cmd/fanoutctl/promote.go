@@ -31,7 +31,6 @@ type promotion struct {
 	req               *adminv1.StartRolloutRequest
 	plan              string
 	yes, wait, schema bool
-	skipOffline       bool
 }
 
 func (a *app) promoteCommand() *cobra.Command {
@@ -190,7 +189,7 @@ func (a *app) readInput(name string) ([]byte, error) {
 }
 
 func (a *app) promote(ctx context.Context, p *promotion) error {
-	if p.skipOffline && !p.wait {
+	if p.req.SkipOffline && !p.wait {
 		return wrongUsage("--skip-offline requires --wait", "Add --wait. The plan says what a rollout does about offline groups.")
 	}
 	p.req.AcceptRunning = p.wait

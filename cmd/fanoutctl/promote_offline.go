@@ -27,7 +27,7 @@ const (
 )
 
 func skipOfflineFlag(cmd *cobra.Command, p *promotion) {
-	cmd.Flags().BoolVar(&p.skipOffline, "skip-offline", false, "with --wait: succeed if only offline sites lack the release")
+	cmd.Flags().BoolVar(&p.req.SkipOffline, "skip-offline", false, "with --wait: succeed if only offline sites lack the release")
 }
 
 // skipOffline applies --skip-offline to the result of a promotion.
@@ -38,49 +38,53 @@ func (a *app) skipOffline(
 	ctx context.Context, c *client.Client, p *promotion, started *adminv1.StartRolloutResponse, result error,
 ) error {
 	partial, isExit := errors.AsType[*exitError](result)
-	if !p.skipOffline || !isExit || partial.code != exitPartial {
+	if !p.req.SkipOffline || !isExit || partial.code != exitPartial {
 		return result
 	}
 	id := started.GetRollout().GetId()
-	for {
+	lack, err := a.awaitOnlineSites(ctx, c, id)
+	switch {
+	case err != nil:
+		return err
+	case lack.hasOtherFailure:
+		return partial
+	case !lack.someGroupSucceeded: // the release may be in a single registry
+		partial.hint = "--skip-offline needs one group whose sites all have the release. " + partial.hint
+		return partial
+	case len(lack.offline) > 0:
+		fmt.Fprintln(a.stderr, "Left out (offline): "+nameSites(lack.offline))
+	}
+	return nil
+}
+
+// awaitOnlineSites waits until the release of a rollout that has ended is on its way to no site that is online.
+func (a *app) awaitOnlineSites(ctx context.Context, c *client.Client, id string) (missingSites, error) {
+	for first := true; ; first = false {
 		r, err := rollouts(ctx, c, id)
-		if err != nil {
-			return err
+		lack := missingSitesOf(r)
+		if err != nil || lack.hasOtherFailure || len(lack.online) == 0 {
+			return lack, err
 		}
-		lack := lackOf(r)
-		switch {
-		case lack.notOnlyOffline:
-			return partial
-		case len(lack.online) > 0:
-		case !lack.someGroupSucceeded:
-			partial.hint = "--skip-offline needs one group whose sites all have the release. " + partial.hint
-			return partial
-		default:
-			if len(lack.offline) > 0 {
-				fmt.Fprintln(a.stderr, "Left out (offline): "+screen.Clean(phrase.List(lack.offline, maxSitesNamed)))
-			}
-			return nil
+		if first {
+			fmt.Fprintln(a.stderr, "Waiting for "+nameSites(lack.online))
 		}
 		if !wait.Sleep(ctx, offlinePoll) {
-			if !errors.Is(context.Cause(ctx), errTimeout) {
-				return ctx.Err()
-			}
-			return &exitError{code: exitTimeout, hint: partial.hint, text: fmt.Sprintf(
-				"timed out after %s (--timeout): the release is still on its way to %s", a.flags.timeout,
-				screen.Clean(phrase.List(lack.online, maxSitesNamed)))}
+			return lack, context.Cause(ctx)
 		}
 	}
 }
 
-// releaseLack says who lacks the release of a rollout that has ended.
-type releaseLack struct {
+func nameSites(sites []string) string { return screen.Clean(phrase.List(sites, maxSitesNamed)) }
+
+// missingSites says who lacks the release of a rollout that has ended.
+type missingSites struct {
 	offline, online    []string // sites; those that are online get it by themselves
-	notOnlyOffline     bool     // a group was skipped or is frozen, or a site has failed or stays as it is
+	hasOtherFailure    bool     // a group was skipped or is frozen, or a site has failed or stays as it is
 	someGroupSucceeded bool
 }
 
-// lackOf reads the response about one rollout.
-func lackOf(r *adminv1.RolloutsResponse) (lack releaseLack) {
+// missingSitesOf reads the response about one rollout.
+func missingSitesOf(r *adminv1.RolloutsResponse) (lack missingSites) {
 	notAwaited := map[string]bool{} // by group
 	for _, rollout := range r.GetRollouts() {
 		for _, g := range rollout.GetGroups() {
@@ -91,7 +95,7 @@ func lackOf(r *adminv1.RolloutsResponse) (lack releaseLack) {
 			case g.GetPhase() == catalog.GroupOffline && !frozen:
 				notAwaited[g.GetGroup()] = true
 			default:
-				lack.notOnlyOffline = true
+				lack.hasOtherFailure = true
 			}
 		}
 	}
@@ -104,7 +108,7 @@ func lackOf(r *adminv1.RolloutsResponse) (lack releaseLack) {
 		case notAwaited[site.GetGroup()] && !slices.ContainsFunc(missing, isStuck):
 			lack.online = append(lack.online, site.GetSite())
 		case notAwaited[site.GetGroup()], slices.ContainsFunc(missing, isUnserved):
-			lack.notOnlyOffline = true
+			lack.hasOtherFailure = true
 		}
 	}
 	return lack
@@ -123,5 +127,5 @@ func isStuck(s *adminv1.SiteRef) bool {
 
 // isUnserved reports whether a site has failed to store an image, or refuses to serve it.
 func isUnserved(s *adminv1.SiteRef) bool {
-	return states.Of(s) == states.Failed || s.GetTrouble().GetCause() == "pull-rule"
+	return states.Of(s) == states.Failed || s.GetTrouble().GetCause() == causePullRule
 }

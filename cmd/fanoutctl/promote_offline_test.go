@@ -25,13 +25,14 @@ func TestPromote_SkipOffline(t *testing.T) {
 		code           int
 		text           string
 	}{
-		"with the flag":          {skip, "succeeded", false, answers{delivered}, exitOK, "Left out (offline): hq-b\n"},
-		"without the flag":       {"--wait", "succeeded", false, answers{delivered}, exitPartial, "except for: hq"},
-		"without --wait":         {"--skip-offline", "succeeded", false, nil, exitUsage, "requires --wait"},
-		"the other master fails": {skip, "succeeded", false, answers{waiting, waiting, failed}, exitPartial, "except for: hq"},
-		"a group was skipped":    {skip, "skipped", false, answers{delivered}, exitPartial, "hq/a"},
-		"a group is frozen":      {skip, "succeeded", true, answers{delivered}, exitPartial, "except for: hq"},
-		"no group is complete":   {skip, "offline", false, answers{delivered}, exitPartial, "needs one group"},
+		"with the flag":            {skip, "succeeded", false, answers{delivered}, exitOK, "Left out (offline): hq-b\n"},
+		"without the flag":         {"--wait", "succeeded", false, answers{delivered}, exitPartial, "except for: hq"},
+		"without --wait":           {"--skip-offline", "succeeded", false, nil, exitUsage, "requires --wait"},
+		"the other master fails":   {skip, "succeeded", false, answers{waiting, waiting, failed}, exitPartial, "except for: hq"},
+		"the other master is slow": {skip + " --timeout 500ms", "succeeded", false, answers{waiting}, exitTimeout, "timed out"},
+		"a group was skipped":      {skip, "skipped", false, answers{delivered}, exitPartial, "hq/a"},
+		"a group is frozen":        {skip, "succeeded", true, answers{delivered}, exitPartial, "except for: hq"},
+		"no group is complete":     {skip, "offline", false, answers{delivered}, exitPartial, "needs one group"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			rollout := release("succeeded", "offline", tc.province)

@@ -36,10 +36,7 @@ func (a *Agent) loops() []loop {
 	}
 	if a.Registry != nil {
 		loops = append(loops, a.monitor.Run, a.sweeper.Run, a.sweeper.WatchRecent, a.history.KeepMarker, a.webhooks.Run,
-			a.auditor.ScrubForever, a.health.WatchAccount, a.projects.Run, a.projects.WatchExternalURL)
-	}
-	if a.Registry != nil {
-		loops = append(loops, a.compareForBalancer)
+			a.auditor.ScrubForever, a.health.WatchAccount, a.projects.Run, a.projects.WatchExternalURL, a.compareForBalancer)
 	}
 	if r := a.embedded.readiness; r != nil && !r.alone {
 		loops = append(loops, a.awaitCatchUp)

@@ -154,3 +154,35 @@ func TestPublish_PushAtOtherMaster(t *testing.T) {
 		}
 	})
 }
+
+// TestMasterDown_EarlierPushes: a version from before the outage is used, but a moving tag may have a lost push.
+func TestMasterDown_EarlierPushes(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, _ := startBalancedMasters(t, spec{name: "gd-a", group: "hq/gd"})
+		for _, ref := range []string{"app/web:1", "app/web:live"} {
+			a.publishSkippingOffline(ref, b.push(ref, image(1<<10, 1)))
+		}
+		time.Sleep(2 * time.Minute)
+		b.kill()
+		b.push("app/web:live", image(1<<10, 1))
+
+		publish := func(ref string, failover bool) error {
+			goal := &adminv1.WaitGoal{SkipOffline: true}
+			_, err := a.publishes(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal, Failover: failover})
+			return err
+		}
+		promote := func(ref string, skipOffline bool) error {
+			req := &adminv1.StartRolloutRequest{Refs: []string{ref}, As: "stable", SkipOffline: skipOffline}
+			_, err := a.admin.StartRollout(t.Context(), req)
+			return err
+		}
+		for _, err := range []error{
+			publish("app/web:live", false), publish("app/web:live", true), promote("app/web:live", true), promote("app/web:1", false),
+		} {
+			must(t, says(fmt.Sprint(err), "hq-b can't say whether a newer"))
+		}
+		must(t, publish("app/web:1", false))
+		must(t, publish("app/web:1", true))
+		must(t, promote("app/web:1", true))
+	})
+}

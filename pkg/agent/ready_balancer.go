@@ -11,9 +11,8 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 )
 
@@ -150,13 +149,14 @@ func (a *Agent) compareForBalancer(ctx context.Context) {
 		if !a.balancer.isAsked() {
 			continue
 		}
-		a.probeRegistry(ctx) // the first answer must know whether it is read-only
+		probe := &registryProbe{agent: a}
+		probe.run(ctx) // the first answer must know whether it is read-only
 		var probing sync.WaitGroup
-		probing.Go(func() { a.whileBalancerAsks(ctx, func() { a.probeRegistry(ctx) }) })
+		probing.Go(func() { a.whileBalancerAsks(ctx, func() { probe.run(ctx) }) })
 		missed := &missedImages{agent: a}
 		a.whileBalancerAsks(ctx, func() { a.compareOnce(ctx, missed) })
 		probing.Wait()
-		a.setReadOnly(false)
+		probe.setReadOnly(false)
 	}
 }
 
@@ -172,13 +172,13 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages) {
 	ctx, cancel := context.WithTimeout(ctx, balancerTimeout)
 	defer cancel()
 	began := time.Now()
-	members := slices.DeleteFunc(a.membersAtLeader(ctx), func(m *adminv1.TreeMember) bool { return !canServe(m) })
+	members := a.membersAtLeader(ctx)
 	own := slices.IndexFunc(members, func(m *adminv1.TreeMember) bool { return m.GetSite() == a.Config.Site })
-	if own < 0 {
+	if own < 0 || !canServe(members[own]) {
 		return
 	}
 	last := a.balancer.current()
-	readOnly := members[own].GetReadOnly() || a.Checks.State().ReadOnly
+	readOnly := members[own].GetReadOnly() || !a.Checks.State().ReadOnlySince.IsZero()
 	if last.began.IsZero() || readOnly { // commands may have skipped this site until now
 		missed.reset()
 	}
@@ -188,52 +188,31 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages) {
 	} else if last.behind != nil {
 		next.behind = missed.check(ctx)
 	}
-	next.offered = next.behind == nil || !hasBetterMember(members, a.Config.Site, last.offered)
+	next.offered = next.behind == nil || !a.hasBetterMember(members, last.offered)
 	a.balancer.store(next)
 	if next.offered != last.offered {
 		a.Logger.Info("the answer to the load balancer has changed", "ready", next.offered, "reason", next.behind)
 	}
 }
 
-// hasBetterMember reports whether a site that has not caught up should leave its clients to one of the members that
-// can serve. If none has caught up, the furthest one is offered. It stays so, because each change breaks uploads.
-func hasBetterMember(members []*adminv1.TreeMember, site string, offered bool) bool {
-	for _, m := range members {
-		if m.GetSite() != site && !m.GetCatchingUp() && !m.GetReadOnly() {
-			return true
-		}
+// hasBetterMember reports whether this site, which has not caught up, should leave its clients to another member. If none
+// has caught up, the furthest one is offered. It stays so, because each change breaks uploads.
+func (a *Agent) hasBetterMember(members []*adminv1.TreeMember, offered bool) bool {
+	isWell := func(m *adminv1.TreeMember) bool {
+		return m.GetSite() != a.Config.Site && canServe(m) && !m.GetCatchingUp() && !m.GetReadOnly()
 	}
-	ahead, _ := memberAhead(members, site)
-	return ahead != "" && !offered
+	if slices.ContainsFunc(members, isWell) {
+		return true
+	}
+	ahead, _ := memberAhead(members, a.Config.Site)
+	return !offered && (ahead != "" || slices.ContainsFunc(members, a.mayBeRestarting))
 }
 
-// probeRegistry notices sooner than the monitor that the registry has failed. It also asks a Harbor whether it is
-// read-only: no delivery shows that while all pushes go there.
-func (a *Agent) probeRegistry(ctx context.Context) {
-	if a.Embedded != nil || a.Checks.State().Err != nil {
-		return
+// mayBeRestarting reports whether the agent of a member has fallen silent just now. Its registry may still serve.
+func (a *Agent) mayBeRestarting(m *adminv1.TreeMember) bool {
+	if m.GetRegistryType() == "none" {
+		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, balancerTimeout)
-	defer cancel()
-	readOnly, err := a.askReadOnly(ctx)
-	if err != nil {
-		a.monitor.Recheck.Set()
-		return
-	}
-	a.setReadOnly(readOnly)
-}
-
-func (a *Agent) askReadOnly(ctx context.Context) (bool, error) {
-	harbor, err := a.webhooks.Harbor()
-	if harbor == nil || err != nil {
-		return false, a.Registry.Ping(ctx)
-	}
-	return harbor.ReadOnly(ctx)
-}
-
-func (a *Agent) setReadOnly(readOnly bool) {
-	was := a.Checks.Update(func(s *local.RegistryState) { s.ReadOnly = readOnly })
-	if was.ReadOnly && !readOnly {
-		a.queue.Wake(queue.Registry)
-	}
+	justLost := states.OfSite(m) == states.Unreachable && a.env.Since(m.GetLastContact().AsTime()) < rejoinTime
+	return justLost || states.OfSite(m) == states.SiteUnknown
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
@@ -161,7 +163,8 @@ func TestBalancer_OrdinaryPushes(t *testing.T) {
 }
 
 func TestBalancer_ImageThatIsNeverStored(t *testing.T) {
-	for code, limit := range map[int]time.Duration{400: 30 * time.Second, 500: missedPatience + time.Minute} {
+	const doubtful = missedPatience + time.Minute
+	for code, limit := range map[int]time.Duration{400: 30 * time.Second, 405: doubtful, 500: doubtful} {
 		t.Run(fmt.Sprint(code), func(t *testing.T) {
 			inWorld(t, func(t *testing.T) {
 				a, b, _ := startBalancedMasters(t)
@@ -203,5 +206,55 @@ func TestBalancer_BothBehind(t *testing.T) {
 		a.setReadOnly(true)
 		b.setReadOnly(true)
 		b.staysOffered(30 * time.Second)
+	})
+}
+
+// TestBalancer_RegistryRefusesAllPushes: only Harbor says that it is read-only.
+func TestBalancer_RegistryRefusesAllPushes(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, _ := startBalancedMasters(t)
+		repair := b.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodPost, "/blobs/uploads/"), Status: 405})
+		digest := a.push("app/web:2", image(1<<10, 1))
+		b.waitWithdrawn(10*time.Second, "read-only")
+		repair()
+		b.waitOffered()
+		b.intact("app/web", digest)
+	})
+}
+
+// TestBalancer_OtherAgentRestarts: that does not send clients to a master that is behind.
+func TestBalancer_OtherAgentRestarts(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		a, b, _ := startBalancedMasters(t)
+		a.linkTo(b).Shape(32<<10, time.Millisecond)
+		b.kill()
+		a.push("app/web:live", image(4*mib, 1))
+		a.staysOffered(status.OfflineAfter)
+		b.start()
+		b.ready()
+		for _, step := range []func(){a.stop, a.start} {
+			step()
+			for range 10 {
+				time.Sleep(time.Second)
+				if _, err := b.get(balancerReady); err == nil {
+					t.Fatal("hq-b is offered")
+				}
+			}
+		}
+	})
+}
+
+func TestBalancer_UnnoticedRestore(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		h := startHarborPair(t)
+		h.push(h.a, "shop/web:1")
+		restore := h.a.faulty.Backup()
+		digest := h.push(h.a, "shop/web:2")
+		h.restoreUnnoticed(restore)
+		h.a.waitWithdrawn(time.Minute, "has lost tags")
+		_, err := h.b.admin.RestoreDeletions(t.Context(), &adminv1.RestoreDeletionsRequest{All: true})
+		must(t, err)
+		h.a.waitOffered()
+		h.a.intact("shop/web", digest)
 	})
 }

@@ -2,12 +2,14 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -19,10 +21,10 @@ const missedPatience = queue.BackoffMax + time.Minute
 type missedImages struct {
 	agent *Agent
 
-	synced   bool
-	revision uint64    // the newest one when the site returned, if synced
-	listed   time.Time // when all records up to that one were delivered or pending; zero: they are not yet
-	expected time.Time // when the site last waited for an image that should arrive
+	synced     bool
+	revision   uint64    // the newest one when the site returned, if synced
+	listedAt   time.Time // when all records up to that one were delivered or pending; zero: they are not yet
+	expectedAt time.Time // when the site last waited for an image that should arrive
 }
 
 // reset makes the next check take its own time for the site's return.
@@ -37,22 +39,38 @@ func (m *missedImages) check(ctx context.Context) error {
 		}
 		m.synced, m.revision = true, a.Node.Catalog().Position().GetRevision()
 	}
-	if m.listed.IsZero() && a.refs.Reached() >= m.revision {
-		m.listed = a.env.Now()
+	if m.listedAt.IsZero() && a.refs.Reached() >= m.revision {
+		m.listedAt = a.env.Now()
 	}
 	sweepIsDue := len(a.history.Stale) > 0
-	if m.listed.IsZero() || sweepIsDue || a.sweeper.Comparing() {
+	if m.listedAt.IsZero() || sweepIsDue || a.sweeper.Comparing() {
 		return errReturning
 	}
-	expected, doubtful := m.outlook()
-	if expected || m.expected.IsZero() {
-		m.expected = time.Now()
+	if m.hasLostTags() {
+		return errors.New("the registry has lost tags while it was away; see fanoutctl status")
 	}
-	if expected || doubtful && time.Since(m.expected) < missedPatience {
+	expected, doubtful := m.outlook()
+	if expected || m.expectedAt.IsZero() {
+		m.expectedAt = time.Now()
+	}
+	if expected || doubtful && time.Since(m.expectedAt) < missedPatience {
 		// The answer needs no login, so it names no repository.
 		return fmt.Errorf("the registry lacks images that it has missed; see fanoutctl describe %s", a.Config.Site)
 	}
 	return nil
+}
+
+// hasLostTags reports whether the registry has returned without tags that another master has, as after a restore that
+// the marker has missed. They count as deleted there, so they are not pending.
+func (m *missedImages) hasLostTags() bool {
+	snap, since := m.agent.Node.Catalog(), m.listedAt.Add(-missedPatience)
+	for d := range snap.AllDeletions() {
+		foundOnReturn := d.GetSite() == m.agent.Config.Site && d.GetNotedAt().AsTime().After(since)
+		if foundOnReturn && (d.GetRestore() || overview.IsLost(snap, d)) {
+			return true
+		}
+	}
+	return false
 }
 
 // outlook reports whether a missed image should still arrive, or else whether one may do so. That is doubtful while
@@ -62,7 +80,7 @@ func (m *missedImages) outlook() (expected, doubtful bool) {
 	pending, _ := m.agent.refs.PendingRefs()
 	for p := range pending {
 		// A missed tag that has moved again has a later revision, but was pending all the time.
-		isLaterPush := p.GetRevision() > m.revision && p.GetSince().AsTime().After(m.listed)
+		isLaterPush := p.GetRevision() > m.revision && p.GetSince().AsTime().After(m.listedAt)
 		if isLaterPush || states.Of(p).Left() {
 			continue
 		}

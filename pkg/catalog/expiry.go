@@ -55,9 +55,9 @@ func (s *Snapshot) Lapsed(ref Ref, site string) bool {
 	return d.GetExpires() && !d.GetRestore()
 }
 
-// NotLapsed returns the members that have a registry in which a tag has not lapsed. Members that share a storage count
+// SitesKeeping returns the members that have a registry in which a tag has not lapsed. Members that share a storage count
 // as one registry.
-func (s *Snapshot) NotLapsed(ref Ref) (sites []string) {
+func (s *Snapshot) SitesKeeping(ref Ref) (sites []string) {
 	members := s.Members()
 	for _, m := range members {
 		lapsedThere := func(other *catalogv1.Member) bool {
@@ -155,7 +155,7 @@ func (x *Expiry) Due(rec *catalogv1.Record) bool {
 		return false
 	}
 	lapsed := func(m *catalogv1.Member) bool { return x.snap.Lapsed(RefOf(rec), m.Site) }
-	return slices.ContainsFunc(x.snap.Members(), lapsed) && len(x.snap.NotLapsed(RefOf(rec))) == 0 && !x.Lasts(rec)
+	return slices.ContainsFunc(x.snap.Members(), lapsed) && len(x.snap.SitesKeeping(RefOf(rec))) == 0 && !x.Lasts(rec)
 }
 
 // MayLeave reports whether a record has expired, and neither a pin nor a live release has or needs its image.

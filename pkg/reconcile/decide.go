@@ -35,8 +35,8 @@ type Facts struct {
 	// report also named the image of Theirs.
 	DeletionReported, ImageDeleted bool
 
-	// DatesTags means that the registry can tell since when a tag shows its image.
-	DatesTags bool
+	// HasPushTimes means that the registry can tell since when a tag shows its image.
+	HasPushTimes bool
 
 	// Index means that the target of Theirs is an index of platforms.
 	Index bool
@@ -344,7 +344,7 @@ func (d *decider) intact() {
 // setBack does not publish an image that a backup has brought back, where the marker has missed the restore. This site saw
 // the tag show Theirs. So a push would be newer than that, while a backup has the time of the earlier push.
 func (d *decider) setBack() {
-	if d.Action != Publish || !d.DatesTags || !d.live() {
+	if d.Action != Publish || !d.HasPushTimes || !d.live() {
 		return
 	}
 	showedTheirs := d.Base.Digest == catalog.TagDigest(d.Theirs)

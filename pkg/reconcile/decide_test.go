@@ -31,7 +31,7 @@ var decideWords = map[string]func(*reconcile.Facts){
 	"accept":    func(f *reconcile.Facts) { f.Drift = reconcile.Drift{Changed: "accept", Deleted: "accept"} },
 	"notified":  func(f *reconcile.Facts) { f.PushedAt = pushTime.Add(time.Second) },
 
-	"dated":         func(f *reconcile.Facts) { f.DatesTags = true },
+	"dated":         func(f *reconcile.Facts) { f.HasPushTimes = true },
 	"swept":         func(f *reconcile.Facts) { f.Swept = true },
 	"shadow":        func(f *reconcile.Facts) { f.Shadow = true },
 	"frozen":        func(f *reconcile.Facts) { f.Frozen = true },

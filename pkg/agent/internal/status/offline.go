@@ -33,6 +33,9 @@ func MasterDown(h *treev1.SiteHealth, sites []*treev1.SiteHealth) bool {
 		return false
 	}
 	replaces := func(other *treev1.SiteHealth) bool {
+		if other.GetCatchingUp() && h.GetRegistryFailingSince() == nil {
+			return false // the read-only registry may still get clients
+		}
 		return downSince(other) == nil && !slices.Contains(other.GetSharesRegistryWith(), h.GetSite())
 	}
 	return workingMember(h, sites, replaces) != nil

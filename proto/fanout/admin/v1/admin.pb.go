@@ -1058,8 +1058,8 @@ type TreeRequest struct {
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// watch continues the stream with each change.
 	Watch bool `protobuf:"varint,2,opt,name=watch,proto3" json:"watch,omitempty"`
-	// members_only asks only for the members of group, which is cheap. It has no effect unless that is the agent's own
-	// group, or if the agent is older.
+	// members_only asks only for the members of group, which is cheap. It applies only to the agent's own group.
+	// Older agents ignore it.
 	MembersOnly   bool `protobuf:"varint,3,opt,name=members_only,json=membersOnly,proto3" json:"members_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -8672,6 +8672,9 @@ type StartRolloutRequest struct {
 	// accept_running means that the caller waits for the result, whichever rollout brings it. If one with the same images
 	// and plan is running, the call returns that one and starts nothing. An older agent refuses the call then.
 	AcceptRunning bool `protobuf:"varint,41,opt,name=accept_running,json=acceptRunning,proto3" json:"accept_running,omitempty"`
+	// skip_offline accepts the published image of a tag that has never moved, even if a registry of headquarters can't
+	// be asked for a newer push.
+	SkipOffline   bool `protobuf:"varint,42,opt,name=skip_offline,json=skipOffline,proto3" json:"skip_offline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8807,6 +8810,13 @@ func (x *StartRolloutRequest) GetRolloutId() string {
 func (x *StartRolloutRequest) GetAcceptRunning() bool {
 	if x != nil {
 		return x.AcceptRunning
+	}
+	return false
+}
+
+func (x *StartRolloutRequest) GetSkipOffline() bool {
+	if x != nil {
+		return x.SkipOffline
 	}
 	return false
 }
@@ -14702,7 +14712,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x12\n" +
 	"\x04mend\x18\x04 \x01(\tR\x04mend\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\xc3\x03\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\xe6\x03\n" +
 	"\x13StartRolloutRequest\x12\x12\n" +
 	"\x04refs\x18\x01 \x03(\tR\x04refs\x12\x0e\n" +
 	"\x02as\x18\x02 \x01(\tR\x02as\x12\x0e\n" +
@@ -14721,7 +14731,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06urgent\x18\x1e \x01(\bR\x06urgent\x12\x1d\n" +
 	"\n" +
 	"rollout_id\x18( \x01(\tR\trolloutId\x12%\n" +
-	"\x0eaccept_running\x18) \x01(\bR\racceptRunning\"\x80\x03\n" +
+	"\x0eaccept_running\x18) \x01(\bR\racceptRunning\x12!\n" +
+	"\fskip_offline\x18* \x01(\bR\vskipOffline\"\x80\x03\n" +
 	"\x14StartRolloutResponse\x124\n" +
 	"\arollout\x18\x01 \x01(\v2\x1a.fanout.catalog.v1.RolloutR\arollout\x12\x1a\n" +
 	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12<\n" +

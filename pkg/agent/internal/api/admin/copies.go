@@ -95,6 +95,8 @@ func (c copyCount) wanted() int { return min(c.configured, c.registries) }
 // neededBelow returns how many copies headquarters can't make, because registries are offline.
 func (c copyCount) neededBelow() int { return max(0, c.wanted()-(c.registries-len(c.offline))) }
 
+func (c copyCount) canReplaceOffline() bool { return c.candidates >= c.neededBelow() }
+
 // describeLimit says so if headquarters has too few registries. With the default, one is a normal setup.
 func (c copyCount) describeLimit(shared bool) string {
 	isNormal := c.configured <= config.DefaultCopies && c.registries > 0
@@ -111,15 +113,14 @@ func (c copyCount) describeLimit(shared bool) string {
 
 // describeOffline says what the command waits for while a copy is missing because of an offline registry.
 func (c copyCount) describeOffline() string {
-	possible := c.candidates >= c.neededBelow()
 	switch {
 	case len(c.below) == c.neededBelow():
 		return ""
-	case c.skipOffline && possible:
+	case c.skipOffline && c.canReplaceOffline():
 		return c.describeLack() + ", so the command waits until a site below keeps the whole image"
 	case c.skipOffline:
 		return "" // checkPossible ends the command
-	case possible:
+	case c.canReplaceOffline():
 		return c.describeLack() + ": with --wait --skip-offline, a site below counts in its place"
 	}
 	return c.describeImpossible()
@@ -127,7 +128,7 @@ func (c copyCount) describeOffline() string {
 
 // checkPossible returns an error if the caller does not wait for offline sites, and the copies need one of them.
 func (c copyCount) checkPossible() error {
-	if !c.skipOffline || c.candidates >= c.neededBelow() {
+	if !c.skipOffline || c.canReplaceOffline() {
 		return nil
 	}
 	return status.Error(codes.FailedPrecondition, c.describeImpossible())
@@ -140,6 +141,6 @@ func (c copyCount) describeLack() string {
 
 func (c copyCount) describeImpossible() string {
 	return c.describeLack() + ", but no site below can keep the whole image in its place; start that registry, or " +
-		"subscribe a group to the repository without keep and platforms, or lower publish.copies at the members of " +
-		"headquarters and restart them"
+		"use --wait --skip-offline with a group that subscribes without keep and platforms, or lower publish.copies " +
+		"at the members of headquarters and restart them"
 }

@@ -56,9 +56,9 @@ func (s *CatalogHandlers) deletions(
 	return resp, nil
 }
 
-// selectDeletions returns the refs that a user named, and those with a deletion that also selects. A deletion of each
-// named ref must be listed.
-func (s *CatalogHandlers) selectDeletions(refs []string, also func(*catalogv1.Deletion) bool) ([]catalog.Ref, error) {
+// selectDeletions returns the refs that a user named, and those with a deletion for which include returns true.
+// A deletion of each named ref must be listed.
+func (s *CatalogHandlers) selectDeletions(refs []string, include func(*catalogv1.Deletion) bool) ([]catalog.Ref, error) {
 	snap := s.Node.Catalog()
 	named := map[catalog.Ref]bool{}
 	for _, text := range refs {
@@ -71,7 +71,7 @@ func (s *CatalogHandlers) selectDeletions(refs []string, also func(*catalogv1.De
 	var out []catalog.Ref
 	for d := range snap.AllDeletions() { // those of one ref follow each other
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-		if (named[ref] || also(d)) && (len(out) == 0 || out[len(out)-1] != ref) {
+		if (named[ref] || include(d)) && (len(out) == 0 || out[len(out)-1] != ref) {
 			out = append(out, ref)
 		}
 		delete(named, ref)

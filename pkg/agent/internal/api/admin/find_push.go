@@ -46,7 +46,7 @@ type look struct {
 
 // ownRegistryError returns why this member's registry can't be used, if the other registries should answer for it.
 func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
-	hasOther := slices.ContainsFunc(s.otherRegistries(), func(site string) bool { return !s.isOffline(site) })
+	hasOther := slices.ContainsFunc(s.otherRegistries(), func(site string) bool { return !s.isUnreadable(site) })
 	if !hasOther || peers.Forwarded(ctx) {
 		return nil
 	}
@@ -59,25 +59,35 @@ func (s *PublishHandlers) ownRegistryError(ctx context.Context) error {
 // findPush returns the other member whose registry has an unpublished push of a ref, or "" if this member can
 // publish it as usual.
 //
-// The registry of the member that the caller wanted to ask may be down: after a failover, or with ownErr. The push
-// is then likely to be there, so findPush fails unless it can rule that out.
+// It fails if the push is likely to be in a registry that can't be asked. That may be the one of the member that the
+// caller wanted to ask, after a failover or with ownErr. For a moving tag, it may also be one that has just failed.
 func (s *PublishHandlers) findPush(
-	ctx context.Context, ref catalog.Ref, actor string, failover bool, ownErr error,
+	ctx context.Context, req *adminv1.PublishRequest, ref catalog.Ref, actor string, ownErr error,
 ) (site string, err error) {
 	looks := s.lookElsewhere(ctx, ref, actor)
 	if len(looks) == 0 {
 		return "", nil
 	}
-	if !failover && ownErr == nil {
-		return s.findNewerPush(ctx, ref, looks)
-	}
+	wantedIsDown := req.GetFailover() || ownErr != nil
 	for _, l := range looks {
-		if l.err == nil && l.answer.GetFound() != promotion.FoundNothing {
+		switch found := l.answer.GetFound(); {
+		case l.err != nil, found == promotion.FoundNothing:
+		case wantedIsDown:
 			return l.site, nil
+		case found == promotion.FoundNew:
+			return s.preferOwnPush(ctx, ref, l.site), nil
 		}
 	}
 	if err := s.Router.Sync(ctx); err != nil { // the others may have published it meanwhile
 		return "", err
+	}
+
+	_, rec := s.Desired.Record(ref)
+	mayMove := catalog.TagDigest(rec) != "" && !promotion.NeverMoved(rec)
+	skipsOffline := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
+	mayBeLost := wantedIsDown && !skipsOffline || mayMove && slices.ContainsFunc(looks, s.hasJustFailed)
+	if !mayBeLost {
+		return "", nil
 	}
 	if ownErr == nil {
 		if pushed, err := s.hasPushHere(ctx, ref); pushed || err != nil {
@@ -87,16 +97,21 @@ func (s *PublishHandlers) findPush(
 	return "", s.ruleOutLostPush(ref, append(looks, &look{site: s.Config.Site, err: ownErr}))
 }
 
-// findNewerPush returns the member that has a push of a ref to publish, unless this member has one itself.
-func (s *PublishHandlers) findNewerPush(ctx context.Context, ref catalog.Ref, looks []*look) (site string, err error) {
-	i := slices.IndexFunc(looks, func(l *look) bool { return l.answer.GetFound() == promotion.FoundNew })
-	if i < 0 {
-		return "", s.Router.Sync(ctx) // the others may have published it meanwhile
-	}
+// preferOwnPush returns "" if this member has a push of a ref, too, and else the other member that has one.
+func (s *PublishHandlers) preferOwnPush(ctx context.Context, ref catalog.Ref, other string) string {
 	if here, err := s.Look(ctx, ref.String()); err == nil && here.GetFound() != promotion.FoundNothing {
-		return "", nil
+		return ""
 	}
-	return looks[i].site, nil
+	return other
+}
+
+// hasJustFailed reports whether a registry that can't be asked may still have taken the caller's push.
+func (s *PublishHandlers) hasJustFailed(l *look) bool {
+	tooOldToLook := status.Code(l.err) == codes.InvalidArgument
+	if l.err == nil || tooOldToLook || s.Desired.ProbablySharesWith(l.site) {
+		return false
+	}
+	return s.Env.Since(s.unreadSince(l.site)) < pushToPublish
 }
 
 // hasPushHere reports whether this member's registry has an unpublished push of a ref.
@@ -140,8 +155,8 @@ func (s *PublishHandlers) lookElsewhere(ctx context.Context, ref catalog.Ref, ac
 	for _, site := range s.otherRegistries() {
 		l := &look{site: site}
 		looks = append(looks, l)
-		if s.isOffline(site) { // each job would wait for findTimeout
-			l.err = errors.New("it is offline")
+		if s.isUnreadable(site) { // each job would wait for findTimeout
+			l.err = errors.New("its agent or its registry is down")
 			continue
 		}
 		asking.Go(func() { l.answer, l.err = s.LookAt(ctx, l.site, ref, actor) })
@@ -161,8 +176,8 @@ func (s *PublishHandlers) otherRegistries() (sites []string) {
 	return sites
 }
 
-// isOffline reports whether a member's registry can't be read, and not only for a moment.
-func (s *PublishHandlers) isOffline(site string) bool {
+// isUnreadable reports whether a member's registry can't be read, and not only for a moment.
+func (s *PublishHandlers) isUnreadable(site string) bool {
 	return s.Env.Since(s.unreadSince(site)) >= sitestatus.OfflineAfter
 }
 

@@ -130,7 +130,7 @@ func (s *PublishHandlers) publishTag(
 	}
 	ownErr := s.ownRegistryError(ctx)
 	if mayBePushedElsewhere(ctx, req) {
-		site, err := s.findPush(ctx, ref, actor, req.GetFailover(), ownErr)
+		site, err := s.findPush(ctx, req, ref, actor, ownErr)
 		if err != nil {
 			return err
 		}

@@ -64,10 +64,10 @@ func (k *Keeper) gather(f *facts, observed string) {
 		Shadow: k.Desired.Shadows(f.ref.Repository),
 		Frozen: f.freeze != nil,
 
-		Overwritten: k.Publisher.Overwritten(f.ref, f.wanted, f.state, observed),
-		Announced:   k.Announced.Expects(f.key, observed),
-		Deletion:    snap.Deletion(f.ref, k.Config.Site),
-		DatesTags:   k.Config.Registry.Type == registry.TypeHarbor,
+		Overwritten:  k.Publisher.Overwritten(f.ref, f.wanted, f.state, observed),
+		Announced:    k.Announced.Expects(f.key, observed),
+		Deletion:     snap.Deletion(f.ref, k.Config.Site),
+		HasPushTimes: k.Config.Registry.Type == registry.TypeHarbor,
 
 		Index:          desired.IsIndex(f.wanted.GetTarget()),
 		LacksPlatforms: !f.state.HasPlatforms(f.wanted, k.Desired.Platforms),

@@ -47,7 +47,7 @@ func (pl *Planner) Items(
 		}
 		named = append(named, promotable{ref, digest})
 	}
-	news, warnings, err := pl.newest(ctx, named, actor, req.GetDryRun())
+	news, warnings, err := pl.newest(ctx, named, actor, req)
 	if err != nil {
 		return nil, nil, err
 	}

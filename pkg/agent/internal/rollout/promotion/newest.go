@@ -118,7 +118,7 @@ func (pl *Planner) lookAtAny(ctx context.Context, sites []string, ref catalog.Re
 // newest asks the registries of headquarters for pushes of some refs that the catalog doesn't have yet, and publishes
 // them; for a dry run it returns them instead, by ref. It fails where something newer than the catalog can't be
 // promoted, or can't be ruled out.
-func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, dryRun bool) (
+func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, req *adminv1.StartRolloutRequest) (
 	news map[catalog.Ref]*newPush, warnings []string, err error,
 ) {
 	type question struct {
@@ -171,13 +171,15 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 		if q.err == nil || q.of.digest != "" && news[q.of.ref] != nil {
 			continue
 		}
-		warning, err := pl.judgeSilent(q.of, q.site, q.err, news[q.of.ref] != nil)
+		_, rec := pl.Desired.Record(q.of.ref)
+		skipped := req.GetSkipOffline() && q.of.digest == "" && NeverMoved(rec)
+		warning, err := pl.judgeSilent(q.of, q.site, q.err, news[q.of.ref] != nil || skipped)
 		if err != nil {
 			return nil, nil, err
 		}
 		warnings = append(warnings, warning)
 	}
-	if dryRun {
+	if req.GetDryRun() {
 		for ref, n := range news {
 			warnings = append(warnings,
 				fmt.Sprintf("%s was pushed at %s and is not published yet; the start publishes it first", ref, n.site))
@@ -187,9 +189,15 @@ func (pl *Planner) newest(ctx context.Context, refs []promotable, actor string, 
 	return nil, warnings, pl.publishFound(ctx, news, actor)
 }
 
-// judgeSilent decides about a member that can't say what its registry shows. It refuses the promotion, unless there
-// is a push from after the contact was lost, which is newer than anything there: one that was just found, or one in
-// the catalog.
+// NeverMoved reports whether a tag has had only one image, as the tag of a version does. A caller who skips offline
+// sites means that image, and not a newer push that an offline registry may have.
+func NeverMoved(rec *catalogv1.Record) bool {
+	digest := catalog.TagDigest(rec)
+	return digest != "" && !slices.ContainsFunc(rec.GetHistory(), func(earlier string) bool { return earlier != digest })
+}
+
+// judgeSilent decides about a member that can't say what its registry shows. It refuses the promotion, unless the image
+// was found without that member, or was published after the contact was lost, and so is newer than anything there.
 func (pl *Planner) judgeSilent(p promotable, site string, err error, found bool) (warning string, refusal error) {
 	if status.Code(err) == codes.InvalidArgument { // it does not know PublishRequest.look
 		return fmt.Sprintf("the agent of %s has an older version and can't say whether a newer %s was pushed there",

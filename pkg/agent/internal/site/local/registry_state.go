@@ -16,12 +16,14 @@ const CheckEvery = 10 * time.Second
 type RegistryState struct {
 	Err        error     // of the last check
 	Since      time.Time // when checks began to fail, or to succeed again
-	ReadOnly   bool      // Harbor says so; it is asked only while a load balancer asks the agent
 	SweptSince time.Time // when the first sweep ended; zero: none has ended
 	SweepErr   error     // of the last sweep
 	NextSweep  time.Time
 	Compared   time.Time // all tags were compared with the catalog since then
 	Sweep      SweepCost // of the last whole sweep
+
+	// ReadOnlySince is zero while the registry accepts pushes. That is checked only while a load balancer asks the agent.
+	ReadOnlySince time.Time
 }
 
 // SweepCost is what a sweep cost.

@@ -11,7 +11,7 @@ var lastingForImage = []string{
 	"blob-damaged", "blob-larger-than-spool", "build-cache", "content-invalid", "digest-algorithm", "foreign-layers",
 	"frozen-image-lost", "holds-refused", "image-does-not-fit", "immutable-tag", "manifest-refused", "name-taken",
 	"name-without-project", "old-format", "platforms-refused", "project-name", "proxy-cache", "quota",
-	"registry-deletes-not", "registry-refuses", "repository-name", "rights", "rights-delete", "too-large",
+	"registry-deletes-not", "registry-refuses", "repository-name", "rights-delete", "too-large",
 	CauseNoProject, CauseNoRepository, CauseOlder, causePullRule, "content-nowhere",
 }
 
@@ -20,3 +20,8 @@ func LastsForImage(t *treev1.Trouble) bool { return slices.Contains(lastingForIm
 
 // WaitsForSet reports whether a tag only waits for the other tags of its rollout.
 func WaitsForSet(t *treev1.Trouble) bool { return Exact(t) == causeTogether }
+
+// SuggestsReadOnly reports whether a problem may mean that the registry accepts no push at all.
+func SuggestsReadOnly(t *treev1.Trouble) bool {
+	return Exact(t) == "read-only" || Exact(t) == "registry-takes-no-push"
+}

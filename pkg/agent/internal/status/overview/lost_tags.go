@@ -34,7 +34,7 @@ func keepersOfLost(snap *catalog.Snapshot, d *catalogv1.Deletion) (sites []strin
 	if age > maxLostAge {
 		return nil
 	}
-	return snap.NotLapsed(ref)
+	return snap.SitesKeeping(ref)
 }
 
 // lostTags counts the lost tags of each member of headquarters.

@@ -3,7 +3,6 @@
 package report
 
 import (
-	"cmp"
 	"context"
 	"crypto/x509"
 	"log/slog"
@@ -86,7 +85,6 @@ type Health struct {
 	issuedLeaf             *x509.Certificate // the certificate for which issuers was computed
 	issuers                []uint32
 	starts                 starts
-	readOnlySince          *timestamppb.Timestamp
 	last                   sentReport
 	held                   details
 	ledger                 *tree.Ledger  // the pending refs as they are reported
@@ -139,7 +137,6 @@ func (r *Health) Run(ctx context.Context) {
 		health.StateSince = since
 		r.starts = r.starts.date(health, r.Env.Now())
 		r.addResources(health)
-		r.addReadOnly(health)
 		if l := r.last; changed || snap != l.catalog || time.Since(l.at) >= repeatAfter || !proto.Equal(health, l.health) {
 			r.last = sentReport{health, snap, time.Now()}
 			r.Node.ReportLedger(health, r.ledger)
@@ -155,15 +152,6 @@ func (r *Health) Run(ctx context.Context) {
 			return
 		}
 	}
-}
-
-// addReadOnly adds since when the registry is read-only. A Harbor says so itself, and others refuse a delivery.
-func (r *Health) addReadOnly(h *treev1.SiteHealth) {
-	refused := r.tally.refusedFor(causes.CauseReadOnly).Len() + r.tally.refusedFor(causes.CauseNoPush).Len()
-	if refused > 0 || r.Checks.State().ReadOnly {
-		h.ReadOnlySince = cmp.Or(r.readOnlySince, timestamppb.New(r.Env.Now()))
-	}
-	r.readOnlySince = h.GetReadOnlySince()
 }
 
 // inRollout reports whether a rollout may be waiting for a ref.
@@ -237,7 +225,7 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	h.Projects = r.Projects()
 	h.PullNeedsLogin = r.Config.Registry.Auth.Enabled() && !r.Config.Registry.Auth.AnonymousPull
 	h.Pull = r.Pull()
-	h.CatchingUp = r.CatchingUp()
+	h.CatchingUp, h.ReadOnlySince = r.CatchingUp(), wording.Timestamp(state.ReadOnlySince)
 	r.Publisher.ReportWebhooks(h)
 	AddNames(h, r.Config)
 	for _, f := range r.Faults.All() {
