@@ -190,8 +190,11 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages) {
 	}
 	next.offered = next.behind == nil || !a.hasBetterMember(members, last.offered)
 	a.balancer.store(next)
-	if next.offered != last.offered {
-		a.Logger.Info("the answer to the load balancer has changed", "ready", next.offered, "reason", next.behind)
+	switch {
+	case next.offered && !last.offered:
+		a.Logger.Info("the registry is offered to the load balancer")
+	case last.offered && !next.offered:
+		a.Logger.Info("the registry is withdrawn from the load balancer", "reason", next.behind)
 	}
 }
 

@@ -131,6 +131,7 @@ const zh = [
   ["the group was forgotten", "该分组已注销"],
   ["it shows something newer than this rollout", "其镜像比本上线单的更新"],
   ["%s is unreachable: %s", "{0} 失联：{1}"],
+  ["the registry of %s is down or read-only", "{0} 的镜像仓库已停止或处于只读模式"],
   ["no report since the root of headquarters was elected", "总部选出新的主节点之后尚未收到上报"],
   ["the group has the catalog of another history, and must accept this one first", "该分组的镜像目录与总部的历史不一致，需要先接受总部当前的镜像目录"],
   ["has not received the record yet", "尚未收到此记录"],
