@@ -7,16 +7,16 @@ import (
 // checkSharing names the members that use this site's registry, or says why that is not known.
 func (d *Doctor) checkSharing() []Check {
 	const name = "shared registry"
-	const orSetKey = ", or set registry.shared: to the same name at members with one registry, and else to different names"
+	const orSetShared = ", or set registry.shared: to the same name at members with one registry, and else to different names"
 	unknown, err := d.Sharing.Unknown()
 	detail := "it is not known whether other members use this registry (" + strings.Join(unknown, ", ") + "), because "
 	switch members := d.Desired.SharingMembers(); {
 	case len(unknown) > 0 && err != nil:
 		detail += "the agent can't write to fanout/marker: " + d.Explainer.Summarize(err)
-		return []Check{Warn(name, detail, "let the agent push there"+orSetKey).with(err)}
+		return []Check{Warn(name, detail, "let the agent push there"+orSetShared).with(err)}
 	case len(unknown) > 0:
 		detail += "their agents are too old or can't read their registries; if they do use it, they can overwrite newer pushes"
-		return []Check{Warn(name, detail, "upgrade those agents and give them accounts"+orSetKey)}
+		return []Check{Warn(name, detail, "upgrade those agents and give them accounts"+orSetShared)}
 	case len(members) > 0:
 		return []Check{ok(name, "also used by "+strings.Join(members, ", "))}
 	}
