@@ -13,6 +13,7 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // hasProblems waits until the site's metrics have exactly these problems, given by their labels.
@@ -31,6 +32,21 @@ func (s *site) hasProblems(want ...string) {
 		}
 		return err
 	})
+}
+
+// waitForProblem waits until the site lists a problem with a cause, and returns it.
+func (s *site) waitForProblem(cause string) (found view.Problem) {
+	s.t.Helper()
+	eventually(s.t, "there is the problem "+cause, func() error {
+		all := s.agent.overview.Problems()
+		i := slices.IndexFunc(all, func(p view.Problem) bool { return p.Cause == cause })
+		if i < 0 {
+			return fmt.Errorf("the problems are %+v", all)
+		}
+		found = all[i]
+		return nil
+	})
+	return found
 }
 
 func TestProblems_OneForEachMachine(t *testing.T) {
@@ -179,5 +195,38 @@ func TestWhy_FrozenBeforeItsWave(t *testing.T) {
 			asked.whySays("prod/web:live", "sz", "wave", "frozen in hq/gd/sz", "fanoutctl thaw hq/gd/sz")
 		}
 		gd.whySays("prod/web:live", "sz", "ask a release manager")
+	})
+}
+
+// A rollback misses three sites in shadow mode. Only the one at which fanout has taken over the repository is a problem.
+func TestProblems_RollbackAfterCutover(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		shadow := func(name string) spec {
+			return spec{name: name, group: "hq/" + name, own: true, extra: "mode: shadow\n"}
+		}
+		sites := start(t, spec{name: "hq", group: "hq"}, shadow("gd"), shadow("hn"), shadow("sz"))
+		hq, gd := sites["hq"], sites["gd"]
+		for _, req := range []*adminv1.TakeOverRequest{
+			{Rule: "to-gd", Sites: []string{"gd"}, Repositories: []string{"app/**", "prod/**"}},
+			{Rule: "to-hn", Sites: []string{"hn"}, Repositories: []string{"app/**"}},
+		} {
+			eventually(t, "fanout takes over "+req.Rule, func() error {
+				_, err := hq.admin.TakeOver(t.Context(), req)
+				return err
+			})
+		}
+		gd.shows(liveRef, hq.push(liveRef, image(1<<10, 1)))
+		gd.shows("prod/web:2", hq.push("prod/web:2", image(1<<10, 2)))
+		p := hq.promote("prod/web:2", "live", lastWave)
+		p.in("succeeded", 1)
+		for _, name := range []string{"gd", "hn", "sz"} {
+			sites[name].stop()
+			hq.treeSays(name, "unreachable")
+		}
+		p.steer("rollback")
+		p.in("rolled-back", 1)
+		if got := hq.waitForProblem("rollback-incomplete").Affected; !slices.Equal(got, []string{"hq/gd"}) {
+			t.Errorf("the problem names %q", got)
+		}
 	})
 }

@@ -232,9 +232,9 @@ func (t Tree) leftBehind(r RolloutSummary) (groups []string) {
 
 // changesTagsAt reports whether a rollout can change tags at a site. In shadow mode, that needs a takeover.
 func (r RolloutSummary) changesTagsAt(m Member) bool {
-	return m.Mode == "" || slices.ContainsFunc(r.Refs, func(x RolloutRef) bool {
+	return slices.ContainsFunc(r.Refs, func(x RolloutRef) bool {
 		repository, _, _ := strings.Cut(x.Ref, ":")
-		return catalog.MatchPatterns(strings.Split(m.TakenOver, ", "), nil, repository)
+		return m.changesTags(repository)
 	})
 }
 

@@ -126,7 +126,7 @@ func TestStatus_LeftBehind(t *testing.T) {
 		groupOfOne("hq", Member{State: "synced"}),
 		groupOfOne("hq/frozen", Member{State: "synced"}),
 		groupOfOne("hq/shadow", Member{State: "synced", Mode: "shadow"}),
-		groupOfOne("hq/taken", Member{State: "synced", Mode: "shadow", TakenOver: "app/**, prod/**"}),
+		groupOfOne("hq/taken", Member{State: "synced", Mode: "shadow", TakenOver: "to-gd"}), // an older agent
 	}}
 	d := StatusOf(tree, Rollouts{Rollouts: []RolloutSummary{{
 		ID: "aaa", Phase: "rolled-back", Ended: &statusNow, Refs: []RolloutRef{{Ref: "prod/web:live"}},

@@ -7,6 +7,8 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // Tree is the document of `tree`.
@@ -131,6 +133,9 @@ type Member struct {
 	OtherCauses *[]OtherCause `json:"otherCauses,omitempty"`
 	// Sentences are the texts above, for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
+	// TakenOverRepositories are the patterns of the rules in TakenOver; absent from older agents. The pointer keeps
+	// Member comparable.
+	TakenOverRepositories *[]string `json:"takenOverRepositories,omitempty"`
 }
 
 // OtherCause is one of Member.OtherCauses. Cause is the exact one.
@@ -204,13 +209,29 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 				AcceptedMissing:    m.GetAcceptedMissing(), AcceptedChanged: m.GetAcceptedChanged(),
 				Mode: modeOf(m), TakenOver: strings.Join(m.GetShadow().GetTakenOver(), ", "),
 				CauseSince: moment(m.GetTrouble().GetSince()), OtherCauses: otherCausesOf(m.GetOtherTroubles()),
-				Sentences: memberSentences(m),
+				Sentences: memberSentences(m), TakenOverRepositories: takenOverRepositoriesOf(m),
 			})
 		}
 		t.Groups = append(t.Groups, doc)
 	}
 	t.redirectFixes()
 	return t
+}
+
+// changesTags reports whether fanout may change the tags of a repository at the site. In shadow mode, that needs a
+// takeover. An older agent names only its rules, which may have any repository.
+func (m Member) changesTags(repository string) bool {
+	if m.TakenOverRepositories != nil {
+		return catalog.MatchPatterns(*m.TakenOverRepositories, nil, repository)
+	}
+	return m.Mode == "" || m.TakenOver != ""
+}
+
+func takenOverRepositoriesOf(m *adminv1.TreeMember) *[]string {
+	if patterns := m.GetShadow().GetRepositories(); len(patterns) > 0 {
+		return &patterns
+	}
+	return nil
 }
 
 func modeOf(m *adminv1.TreeMember) string {

@@ -3572,7 +3572,9 @@ type Shadow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// taken_over are the replication rules of Harbor for whose repositories the site may change its registry, or is
 	// still ending such a change.
-	TakenOver     []string `protobuf:"bytes,1,rep,name=taken_over,json=takenOver,proto3" json:"taken_over,omitempty"`
+	TakenOver []string `protobuf:"bytes,1,rep,name=taken_over,json=takenOver,proto3" json:"taken_over,omitempty"`
+	// repositories are the patterns of the repositories that the site may change. Older agents report only the rules.
+	Repositories  []string `protobuf:"bytes,2,rep,name=repositories,proto3" json:"repositories,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3610,6 +3612,13 @@ func (*Shadow) Descriptor() ([]byte, []int) {
 func (x *Shadow) GetTakenOver() []string {
 	if x != nil {
 		return x.TakenOver
+	}
+	return nil
+}
+
+func (x *Shadow) GetRepositories() []string {
+	if x != nil {
+		return x.Repositories
 	}
 	return nil
 }
@@ -5870,10 +5879,11 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\tOpenPurge\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x121\n" +
-	"\atrouble\x18\x03 \x01(\v2\x17.fanout.tree.v1.TroubleR\atrouble\"'\n" +
+	"\atrouble\x18\x03 \x01(\v2\x17.fanout.tree.v1.TroubleR\atrouble\"K\n" +
 	"\x06Shadow\x12\x1d\n" +
 	"\n" +
-	"taken_over\x18\x01 \x03(\tR\ttakenOver\"4\n" +
+	"taken_over\x18\x01 \x03(\tR\ttakenOver\x12\"\n" +
+	"\frepositories\x18\x02 \x03(\tR\frepositories\"4\n" +
 	"\fRegistryName\x12\x14\n" +
 	"\x05match\x18\x01 \x01(\tR\x05match\x12\x0e\n" +
 	"\x02as\x18\x02 \x01(\tR\x02as\"i\n" +

@@ -89,6 +89,7 @@ func (v *View) Shadow() *treev1.Shadow {
 	out := &treev1.Shadow{}
 	for _, t := range v.takeovers() {
 		out.TakenOver = append(out.TakenOver, t.Rule)
+		out.Repositories = append(out.Repositories, t.Repository)
 	}
 	v.shadow.mu.Lock()
 	defer v.shadow.mu.Unlock()
