@@ -328,7 +328,7 @@ func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
 	a.pause.Store(0)
 	a.head.Store(w.GetPosition().GetRevision()) // replaces what an earlier parent reported
 	a.set(func() {
-		a.group, a.state, a.reason, a.foreignEpoch = w.GetGroup(), "", "", ""
+		a.group, a.state, a.reason, a.whyDetached, a.foreignEpoch = w.GetGroup(), "", "", "", ""
 		a.detached, a.attached, a.cutOff, a.unpublished = time.Time{}, a.l.n.cfg.Env.Now(), nil, nil
 		a.offered = offeredCatalog{ancestors: w.GetAncestors()}
 		switch {

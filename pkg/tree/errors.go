@@ -157,7 +157,7 @@ func fromStream(err error) error {
 	case codes.Aborted:
 		return fmt.Errorf("%w: %s", errAgain, strings.TrimPrefix(st.Message(), errAgain.Error()+": "))
 	case codes.FailedPrecondition:
-		return ErrNotRoot
+		return errParentNotRoot
 	case codes.AlreadyExists:
 		return fmt.Errorf("%w: %s", errReplaced, strings.TrimPrefix(st.Message(), errReplaced.Error()+": "))
 	case codes.PermissionDenied, codes.Unauthenticated:

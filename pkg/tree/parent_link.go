@@ -3,7 +3,6 @@ package tree
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,6 +39,7 @@ type attachClient struct {
 	members      []*treev1.ParentMember
 	state        string // of the link, as shown in health
 	reason       string
+	whyDetached  string // the reason without its introduction; "" while attached
 	foreignEpoch string // the foreign epoch that the parent has; "" if it has none
 	cloned       string // what the parent said last about clones of this group's root
 	// offered is what is known about the catalog of the parent.
@@ -61,6 +61,7 @@ func newAttachClient(l *leadership) *attachClient {
 	a := &attachClient{l: l}
 	if !l.n.cfg.headquarters() {
 		a.state, a.reason, a.detached = string(states.Behind), "attaching to the parent", l.n.cfg.Env.Now()
+		a.whyDetached = a.reason
 	}
 	return a
 }
@@ -85,11 +86,12 @@ func (a *attachClient) detachedSince() *timestamppb.Timestamp {
 // members that are not the root, which don't know the reason.
 func (n *Node) Detached() string {
 	l := n.leadership.Load()
-	if l == nil || l.attach.detachedSince() == nil {
+	if l == nil {
 		return ""
 	}
-	_, reason := l.attach.status()
-	return strings.TrimPrefix(reason, errNotAttached.Error()+": ")
+	l.attach.mu.Lock()
+	defer l.attach.mu.Unlock()
+	return l.attach.whyDetached
 }
 
 // currentCutOff returns the group whose missing parent keeps news of headquarters from arriving here: this
@@ -155,7 +157,9 @@ func (a *attachClient) noteDetached(err error) {
 		if a.detached.IsZero() {
 			a.detached = a.l.n.cfg.Env.Now()
 		}
-		if a.group, a.foreignEpoch, a.cutOff, a.unpublished = "", "", nil, nil; !errors.Is(err, errAgain) {
+		a.group, a.foreignEpoch, a.cutOff, a.unpublished = "", "", nil, nil
+		if !errors.Is(err, errAgain) {
+			a.whyDetached = message.Shorten(why)
 			a.state, a.reason = string(states.Degraded), message.Shorten(errNotAttached.Error()+": "+why)
 		}
 	})
@@ -164,17 +168,16 @@ func (a *attachClient) noteDetached(err error) {
 	}
 }
 
+// errParentNotRoot ends a stream to an agent that does not lead the parent group.
+var errParentNotRoot = errors.New("it is not the root of its group now")
+
 // detachedReason describes for an operator why the group is detached; from is the group to which it was
 // attached until now, if any.
 func detachedReason(err error, from string) string {
-	why := wording.Of(err)
-	if !errors.Is(err, ErrNotRoot) {
-		return why
+	if from != "" && errors.Is(err, errParentNotRoot) {
+		return "the root of " + from + " changed; looking for the new one"
 	}
-	if from == "" {
-		return strings.ReplaceAll(why, ErrNotRoot.Error(), "it is not the root of its group now")
-	}
-	return strings.ReplaceAll(why, ErrNotRoot.Error(), "the root of "+from+" changed; looking for the new one")
+	return wording.Of(err)
 }
 
 // notifyParent calls Config.OnParent if the parent changed since the last call.
@@ -207,8 +210,8 @@ func (a *attachClient) checkParentBehind(w *treev1.Welcome, parent *catalogv1.Po
 	const behind = "the parent is behind this group: "
 	held := a.l.n.Catalog().Position()
 	is := parent.GetEpoch() == held.GetEpoch() && parent.GetRevision() < held.GetRevision()
-	state, reason := a.status()
-	was := len(reason) >= len(behind) && reason[:len(behind)] == behind
+	state, _ := a.status()
+	was := states.Site(state) == states.Behind // an attached link has this state for no other reason
 	switch {
 	case is && state == "":
 		a.set(func() {

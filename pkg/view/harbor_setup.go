@@ -120,7 +120,10 @@ func (d HarborSetup) Text(s Style) string {
 	}
 	var rows [][]cell
 	for _, r := range d.Account.Rights {
-		rows = append(rows, []cell{plain(r.Right), plain(strings.Replace(did(r.Change), "created", "added", 1)), plain(r.For)})
+		if r.Change == "created" {
+			r.Change = "added"
+		}
+		rows = append(rows, []cell{plain(r.Right), plain(did(r.Change)), plain(r.For)})
 	}
 	text := fmt.Sprintf("Robot account %s: %s.\nPassword in %s: %s.\n\n", d.Account.Name, did(d.Account.Change),
 		d.Account.PasswordFile, did(d.Account.PasswordChange)) + table(s, []string{"RIGHT", "CHANGE", "FOR"}, rows) + "\n"

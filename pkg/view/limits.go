@@ -18,14 +18,17 @@ type Limits struct {
 }
 
 // since returns " since", a time and its age, or "" if the time is unknown.
-func since(now, t *time.Time) string {
+func since(now, t *time.Time) string { return timeAfter(" since ", now, t) }
+
+// timeAfter is since with another preposition.
+func timeAfter(preposition string, now, t *time.Time) string {
 	switch {
 	case t == nil:
 		return ""
 	case now == nil:
-		return " since " + stamp(t)
+		return preposition + stamp(t)
 	}
-	return " since " + stamp(t) + " (" + ago(now, t) + ")"
+	return preposition + stamp(t) + " (" + ago(now, t) + ")"
 }
 
 // CutOff is a group without a connection to headquarters.

@@ -126,7 +126,7 @@ func SitesText(s Style, sites []Site, now *time.Time) string {
 	}
 	for _, x := range sites {
 		rows = append(rows, []cell{
-			plain(x.Site), plain(x.Group), state(cmp.Or(x.Purge, x.State)), plain(x.digestText()), number(bytesText(x.BytesLeft)), plain(strings.TrimSuffix(ago(now, x.Since), " ago")),
+			plain(x.Site), plain(x.Group), state(cmp.Or(x.Purge, x.State)), plain(x.digestText()), number(bytesText(x.BytesLeft)), plain(elapsed(now, x.Since)),
 			plain(x.why(now)),
 		})
 		if renamed {
@@ -417,6 +417,14 @@ func ago(now, then *time.Time) string {
 		return "now"
 	}
 	return span(d) + " ago"
+}
+
+// elapsed is ago without that word.
+func elapsed(now, then *time.Time) string {
+	if now == nil || then == nil || now.Sub(*then) < time.Second {
+		return ago(now, then)
+	}
+	return span(now.Sub(*then))
 }
 
 // span formats a duration with at most two units.

@@ -146,7 +146,7 @@ func (t Transfer) row(now *time.Time) []cell {
 	return []cell{
 		plain(t.Site), plain(t.From), plain(t.Ref), plain(digests.Short(t.Blob)), number(done),
 		number(Bytes(t.BytesTotal)), number(count(t.PiecesDone) + "/" + count(t.Pieces)),
-		number(rate(t.Rate)), number(strings.TrimSuffix(ago(now, t.Since), " ago")), state,
+		number(rate(t.Rate)), number(elapsed(now, t.Since)), state,
 	}
 }
 

@@ -225,15 +225,9 @@ func (p Picture) groupRow(at placed) []cell {
 	if p.Wide {
 		row = append(row, plain(""), plain(""), plain(""), plain(""))
 	}
-	reason := g.Reason
+	reason := g.reasonOfItsOwn() // that of a site is in its row
 	if states.Site(g.State) == states.Unreachable && g.Answers { // a group has the state of its worst site
-		reason = strings.TrimSuffix("root "+g.Root+" answers; "+reason, "; ")
-	}
-	for _, m := range g.Members { // the reason is shown with the site
-		if rest, ok := strings.CutSuffix(reason, m.Reason); ok && m.Reason != "" {
-			reason = strings.TrimSuffix(strings.TrimSuffix(rest, m.Site+": "), "; ")
-			break
-		}
+		reason = nonEmptyJoin("root "+g.Root+" answers", "; ", reason)
 	}
 	return append(row, plain(ago(p.AsOf, g.LastContact)), plain(reason))
 }

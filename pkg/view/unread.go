@@ -32,7 +32,7 @@ func (r UnreadRegistry) Text(now *time.Time) string {
 	why := "its registry can't be read" + when
 	switch {
 	case r.Polled:
-		why = "its registry was last read" + strings.Replace(when, "since", "at", 1) + ", and no notification has arrived since"
+		why = "its registry was last read" + timeAfter(" at ", now, r.Since) + ", and no notification has arrived since"
 	case r.Silent:
 		why = "it doesn't respond" + when
 	}
@@ -43,7 +43,8 @@ func (r UnreadRegistry) Text(now *time.Time) string {
 func unreadText(s Style, unread []UnreadRegistry, asOf *time.Time) string {
 	var b strings.Builder
 	for _, r := range unread {
-		fmt.Fprintln(&b, s.paint(yellow, Clean("N"+strings.TrimPrefix(r.Text(asOf), "n")+".")))
+		text := r.Text(asOf)
+		fmt.Fprintln(&b, s.paint(yellow, Clean(strings.ToUpper(text[:1])+text[1:]+".")))
 	}
 	return b.String()
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 )
 
 const (
@@ -92,10 +91,12 @@ func (n VersionNow) texts(to ImageVersion) (now, then string) {
 	if n.Same(to) {
 		then = "the same"
 	}
-	if n.Tag != "" {
-		if now = "tag " + n.Tag + ", " + now; n.Image.Version == n.Tag {
-			now = strings.Replace(now, ", "+n.Tag, "", 1)
-		}
+	switch n.Tag {
+	case "":
+	case n.Image.Version: // the text begins with it
+		now = "tag " + now
+	default:
+		now = "tag " + n.Tag + ", " + now
 	}
 	return now, then
 }

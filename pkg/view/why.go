@@ -186,7 +186,7 @@ func (h Hop) details(now *time.Time, last bool) (lines []string) {
 	}
 	switch {
 	case h.DetachedSince != nil:
-		group = append(group, "not attached to a parent for "+strings.TrimSuffix(ago(now, h.DetachedSince), " ago"))
+		group = append(group, "not attached to a parent for "+elapsed(now, h.DetachedSince))
 	case h.Parent != "":
 		group = append(group, "attached to "+h.Parent)
 	}

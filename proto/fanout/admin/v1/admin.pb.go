@@ -1286,7 +1286,9 @@ type TreeGroup struct {
 	// mixed_projects are sorted by name. Only headquarters has them.
 	MixedProjects []*MixedProject `protobuf:"bytes,180,rep,name=mixed_projects,json=mixedProjects,proto3" json:"mixed_projects,omitempty"`
 	// lost_tags are sorted by site. Only headquarters has them.
-	LostTags      []*LostTags `protobuf:"bytes,181,rep,name=lost_tags,json=lostTags,proto3" json:"lost_tags,omitempty"`
+	LostTags []*LostTags `protobuf:"bytes,181,rep,name=lost_tags,json=lostTags,proto3" json:"lost_tags,omitempty"`
+	// own_reason is reason without the part that is the reason of a member. Older agents do not send it.
+	OwnReason     *string `protobuf:"bytes,195,opt,name=own_reason,json=ownReason,proto3,oneof" json:"own_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1494,6 +1496,13 @@ func (x *TreeGroup) GetLostTags() []*LostTags {
 		return x.LostTags
 	}
 	return nil
+}
+
+func (x *TreeGroup) GetOwnReason() string {
+	if x != nil && x.OwnReason != nil {
+		return *x.OwnReason
+	}
+	return ""
 }
 
 // MixedProject is a project that is private in one Harbor of headquarters, and public in another.
@@ -14099,7 +14108,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vunpublished\x18\x14 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\vunpublished\x12+\n" +
 	"\x11unpublished_total\x18\x15 \x01(\x04R\x10unpublishedTotal\x126\n" +
 	"\x06unread\x18\x16 \x03(\v2\x1e.fanout.tree.v1.UnreadRegistryR\x06unread\x12F\n" +
-	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\xc7\a\n" +
+	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\xfb\a\n" +
 	"\tTreeGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -14129,10 +14138,13 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\fdisplay_name\x18\x1e \x01(\tR\vdisplayName\x12$\n" +
 	"\ropen_projects\x18\xaa\x01 \x03(\tR\fopenProjects\x12E\n" +
 	"\x0emixed_projects\x18\xb4\x01 \x03(\v2\x1d.fanout.admin.v1.MixedProjectR\rmixedProjects\x127\n" +
-	"\tlost_tags\x18\xb5\x01 \x03(\v2\x19.fanout.admin.v1.LostTagsR\blostTags\x1a9\n" +
+	"\tlost_tags\x18\xb5\x01 \x03(\v2\x19.fanout.admin.v1.LostTagsR\blostTags\x12#\n" +
+	"\n" +
+	"own_reason\x18\xc3\x01 \x01(\tH\x00R\townReason\x88\x01\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"d\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\r\n" +
+	"\v_own_reason\"d\n" +
 	"\fMixedProject\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1d\n" +
 	"\n" +
@@ -15748,6 +15760,7 @@ func file_fanout_admin_v1_admin_proto_init() {
 	if File_fanout_admin_v1_admin_proto != nil {
 		return
 	}
+	file_fanout_admin_v1_admin_proto_msgTypes[13].OneofWrappers = []any{}
 	file_fanout_admin_v1_admin_proto_msgTypes[19].OneofWrappers = []any{}
 	file_fanout_admin_v1_admin_proto_msgTypes[83].OneofWrappers = []any{
 		(*VerifyResponse_Progress)(nil),

@@ -3,7 +3,6 @@ package member
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -33,8 +32,8 @@ func (m *Member) ChangeOrReason(ctx context.Context, actor string, changes ...*c
 		return "", err
 	}
 	for _, r := range results {
-		if errors.Is(r.Err, catalog.ErrUnchanged) {
-			return strings.TrimPrefix(r.Err.Error(), catalog.ErrUnchanged.Error()+": "), nil
+		if refusal, ok := errors.AsType[*catalog.Refusal](r.Err); ok && errors.Is(refusal, catalog.ErrUnchanged) {
+			return refusal.Message, nil
 		}
 		if r.Err != nil {
 			return "", r.Err

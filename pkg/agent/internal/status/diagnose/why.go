@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -354,7 +353,6 @@ func setReported(
 			h.Away, h.SiteAway = sh.GetReason(), true
 			h.ReportExpected = overview.ReportExpected(sh.GetState(), sh.GetLastContact())
 		}
-		h.Away = strings.TrimPrefix(h.GetAway(), sh.GetSite()+": ") // the group's reason begins with the site
 	}
 	switch {
 	case h.GetTrouble() != nil, states.Of(h).Is(states.Delivered, states.Delivering, states.Unsubscribed):

@@ -1,7 +1,6 @@
 package overview
 
 import (
-	"strings"
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -34,7 +33,7 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 			}
 		}
 		if why, stops := limited.Explain(now); stops {
-			g.Reason = strings.TrimSuffix(why.GetSummary()+"; "+g.GetReason(), "; ")
+			prependReason(g, why.GetSummary())
 		}
 	}
 }

@@ -124,18 +124,27 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 			out.State, out.Reason = m.GetState(), m.GetReason()
 		}
 	}
+	out.OwnReason = new(out.GetReason())
+	for _, m := range out.GetMembers() {
+		repeats := out.GetReason() == m.GetReason() || out.GetReason() == m.GetSite()+": "+m.GetReason()
+		if repeats {
+			out.OwnReason = new("")
+		}
+	}
 	if x := g.GetRateOverride(); x.GetUntil().AsTime().After(o.Env.Now()) {
-		out.Reason = strings.TrimSuffix(budgets.DescribeOverride(x)+"; "+out.GetReason(), "; ")
+		prependReason(out, budgets.DescribeOverride(x))
 	}
 	if f := g.GetFreeze(); f.GetUntil().AsTime().After(o.Env.Now()) {
 		out.Freeze = f
-		text := causes.DescribeFrozen(f)
-		if out.GetReason() != "" {
-			text += "; " + out.GetReason()
-		}
-		out.Reason = text
+		prependReason(out, causes.DescribeFrozen(f))
 	}
 	return out
+}
+
+// prependReason adds a reason that concerns a whole group.
+func prependReason(g *adminv1.TreeGroup, reason string) {
+	g.Reason = strings.TrimSuffix(reason+"; "+g.GetReason(), "; ")
+	g.OwnReason = new(strings.TrimSuffix(reason+"; "+g.GetOwnReason(), "; "))
 }
 
 func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMember {

@@ -1,0 +1,16 @@
+package view
+
+import "strings"
+
+// reasonOfItsOwn returns the reason of a group without that of a member. Older agents send only the whole text.
+func (g Group) reasonOfItsOwn() string {
+	if g.OwnReason != nil {
+		return *g.OwnReason
+	}
+	for _, m := range g.Members {
+		if rest, ok := strings.CutSuffix(g.Reason, m.Reason); ok && m.Reason != "" {
+			return strings.TrimSuffix(strings.TrimSuffix(rest, m.Site+": "), "; ")
+		}
+	}
+	return g.Reason
+}
