@@ -24,7 +24,7 @@ func (a *app) accessCommand() *cobra.Command {
 		Long: `Give roles to people, and repositories to groups. The roles are viewer, operator (of a subtree),
 publisher (of repositories), approver and admin. Headquarters keeps the roles, and every group has a
 copy. Until a file is applied, everybody with a user certificate may do everything.`,
-		Example: `  fanoutctl access apply -f access.yaml
+		Example: `  fanoutctl apply -f access.yaml
   fanoutctl access list
   fanoutctl access can ci promote app/web:1.4`,
 	}, a.accessApplyCommand(), a.accessCanCommand())

@@ -26,7 +26,7 @@ func (a *app) budgetCommand() *cobra.Command {
 		Long: `A budget is a bandwidth limit for the links of some groups, with a weekly schedule. A rate of 0
 stops content; records, health, rollbacks and revocations still pass. The first budget that selects
 a group applies.`,
-		Example: `  fanoutctl budget apply -f budgets.yaml
+		Example: `  fanoutctl apply -f budgets.yaml
   fanoutctl budget override hq/guangdong --rate unlimited --for 2h`,
 	}, a.budgetApplyCommand(), &cobra.Command{
 		Use:     "list",

@@ -57,7 +57,7 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 			return err
 		}
 	}
-	roles := fmt.Sprintf("# Change it with: fanoutctl access apply -f FILE\napiVersion: fanout/v1\nkind: Access\nmetadata: {name: default}\n"+
+	roles := fmt.Sprintf("# Change it with: fanoutctl apply -f FILE\napiVersion: fanout/v1\nkind: Access\nmetadata: {name: default}\n"+
 		"spec:\n  bindings:\n  - {role: admin, users: [%q]}\n", s.user) // in quotes, since a name may be a number
 	if err := atomicfile.Replace(s.Access, []byte(roles), 0o600); err != nil {
 		return err

@@ -21,7 +21,7 @@ func (a *app) planCommand() *cobra.Command {
 		Long: `A plan defines the waves of a rollout. Headquarters can keep plans, so that promotions and releases
 name one instead of bringing a file: fanoutctl promote REF --plan NAME. A rollout keeps the plan with
 which it started; a change applies to the next one.`,
-		Example: `  fanoutctl plan apply -f canary.yaml
+		Example: `  fanoutctl apply -f canary.yaml
   fanoutctl promote prod/web:2.0 --plan canary`,
 	}, a.planApplyCommand(), a.planDeleteCommand())
 	cmd.AddCommand(&cobra.Command{

@@ -36,8 +36,9 @@ func (a *app) policyCommand() *cobra.Command {
 		Long: `A policy applies to repositories by pattern. With "cascade", a push updates the tag at every site
 immediately. With "staged", a push only copies the content to the sites, and "fanoutctl promote"
 updates the tag. The first policy that matches a repository applies.`,
-		Example: `  fanoutctl policy apply -f policies.yaml
-  fanoutctl policy list`,
+		Example: `  fanoutctl apply -f policies.yaml
+  fanoutctl get policies -o yaml
+  fanoutctl policy delete prod`,
 	}, a.policyApplyCommand(), a.policyDeleteCommand())
 	cmd.AddCommand(&cobra.Command{
 		Use: "list", Short: "List the policies in order of precedence", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions, RunE: list,

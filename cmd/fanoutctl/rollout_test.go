@@ -295,7 +295,7 @@ func TestPolicy(t *testing.T) {
 		setPolicies: func(r *adminv1.SetPoliciesRequest) (*adminv1.SetPoliciesResponse, error) {
 			asked = proto.CloneOf(r)
 			if slices.Contains(r.GetRemove(), "c") {
-				return nil, status.Error(codes.NotFound, `there is no policy "c"; 'fanoutctl policy list' lists those that are`)
+				return nil, status.Error(codes.NotFound, `there is no policy "c"; 'fanoutctl get policies' lists them`)
 			}
 			return &adminv1.SetPoliciesResponse{Policies: r.GetPolicies()}, nil
 		},

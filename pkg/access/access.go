@@ -82,11 +82,11 @@ type Denied struct {
 func (d *Denied) Error() string {
 	if d.Open {
 		return fmt.Sprintf("%s is not allowed to %s: until roles apply, people who log in with OIDC can only view; an "+
-			"administrator gives roles with 'fanoutctl access apply'", d.Person, d.Action.Verb)
+			"administrator gives roles with 'fanoutctl apply -f FILE'", d.Person, d.Action.Verb)
 	}
 	if d.only != "" {
 		return fmt.Sprintf("%s is not allowed to administer: the access table has grants but no bindings, so only %s and "+
-			"users of an agent's own machine may; one of them gives roles with 'fanoutctl access apply'", d.Person, d.only)
+			"users of an agent's own machine may; one of them gives roles with 'fanoutctl apply -f FILE'", d.Person, d.only)
 	}
 	what, where := string(d.Action.Verb), "in group "+d.Action.Group
 	if d.Action.Verb == Publish || d.Action.Verb == Approve {

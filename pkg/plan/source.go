@@ -142,17 +142,11 @@ func (v value) head(kind string) (name string, spec value, ok bool) {
 		case got == "Plan" && kind == "Policy":
 			k.fail("is Plan, but this command expects policies; use a plan with fanoutctl promote --plan")
 			return "", value{}, false
-		case got == "Access" && kind != got:
-			k.fail("is Access, but this command expects another kind; use it with fanoutctl access apply -f")
-			return "", value{}, false
 		case got == "Release" && kind != got:
 			k.fail("is Release, but this command expects another kind; use it with fanoutctl release apply -f")
 			return "", value{}, false
-		case got == "Group" && kind != got:
-			k.fail("is Group, but this command expects another kind; use it with fanoutctl apply -f")
-			return "", value{}, false
-		case got == "Budget" && kind != got:
-			k.fail("is Budget, but this command expects another kind; use it with fanoutctl budget apply -f")
+		case (got == "Access" || got == "Budget" || got == "Group") && kind != got:
+			k.fail("is %s, but this command expects another kind; use it with fanoutctl apply -f", got)
 			return "", value{}, false
 		case (got == "Plan" || got == "Policy") && kind == "Budget":
 			k.fail("is %s, but this command expects budgets; write kind: Budget", got)
@@ -164,7 +158,7 @@ func (v value) head(kind string) (name string, spec value, ok bool) {
 			k.fail("is %s, but this command expects who may do what; write kind: Access", got)
 			return "", value{}, false
 		case got == "Policy" && kind == "Plan":
-			k.fail("is Policy, but this command expects a plan; use policies with fanoutctl policy apply -f")
+			k.fail("is Policy, but this command expects a plan; use policies with fanoutctl apply -f")
 			return "", value{}, false
 		case got != kind:
 			k.fail("%s is not supported; write %s", quote(got), kind)

@@ -88,7 +88,7 @@ func (d Access) Text(s Style) string {
 	} else if len(d.Bindings) == 0 {
 		out.WriteString("No bindings: everybody with a user certificate may do everything.\n")
 	} else if !slices.ContainsFunc(d.Bindings, func(b Binding) bool { return len(b.Users)+len(b.Teams) > 0 }) {
-		out.WriteString("You have no role. An administrator of the fabric can give you one with: fanoutctl access apply\n")
+		out.WriteString("You have no role. An administrator of the fabric can give you one with: fanoutctl apply -f FILE\n")
 	} else {
 		rows := make([][]cell, 0, len(d.Bindings))
 		for _, b := range d.Bindings {

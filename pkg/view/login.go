@@ -24,7 +24,7 @@ func (l Login) Text(Style) string {
 	if len(l.Roles) > 0 {
 		text += ". Your roles: " + strings.Join(l.Roles, ", ") + "\n"
 	} else {
-		text += ". You have no role yet. An administrator gives roles with: fanoutctl access apply\n"
+		text += ". You have no role yet. An administrator gives roles with: fanoutctl apply -f FILE\n"
 	}
 	if l.Warning != "" {
 		text += l.Warning + "\n"

@@ -110,7 +110,7 @@ func ProblemsOf(t Tree, rollouts Rollouts, conflicts Conflicts, deletions Deleti
 	}
 	if t.AccessOpenSince != nil {
 		l.add(Problem{Cause: "access-open", Severity: SeverityDecision, Since: t.AccessOpenSince,
-			Summary: "no roles apply, so everybody may do everything", Command: "fanoutctl access apply -f FILE"})
+			Summary: "no roles apply, so everybody may do everything", Command: "fanoutctl apply -f FILE"})
 	}
 	for _, g := range t.Groups {
 		l.addMixedProjects(g)

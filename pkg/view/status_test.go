@@ -89,7 +89,7 @@ func TestStatus_EachProblemCounts(t *testing.T) {
 		"publish --existing":                 func(_ *Tree, m *Member) { m.ExistingImages = 1 },
 		"1 B free":                           func(_ *Tree, m *Member) { m.Disk = &Disk{Free: 1} },
 		"tree hq/gd --unhealthy":             func(_ *Tree, m *Member) { m.State, m.Cause = "degraded", causeDeletion },
-		"access apply":                       func(t *Tree, _ *Member) { t.AccessOpenSince = &statusNow },
+		"apply -f FILE":                      func(t *Tree, _ *Member) { t.AccessOpenSince = &statusNow },
 		"not attached":                       func(t *Tree, _ *Member) { t.CutOff = &CutOff{Group: "hq/gd"} },
 		"hq/gd: degraded":                    func(t *Tree, _ *Member) { t.Groups[0].State = "degraded" },
 	} {

@@ -149,7 +149,7 @@ var samples = map[string]sample{
 	"existing-images": {"publish --existing", "存量镜像", "publish --existing", func(_ *Facts, m *adminv1.TreeMember) {
 		m.ExistingImages, m.ExistingSince = 3, timestamppb.Now()
 	}},
-	"access-open": {"access apply", "角色", "", func(f *Facts, _ *adminv1.TreeMember) { f.Tree.AccessOpenSince = timestamppb.Now() }},
+	"access-open": {"apply -f FILE", "角色", "", func(f *Facts, _ *adminv1.TreeMember) { f.Tree.AccessOpenSince = timestamppb.Now() }},
 	"private-open": {"payroll", "私有项目", "payroll; make payroll private in each Harbor", func(f *Facts, _ *adminv1.TreeMember) {
 		f.Tree.Groups[0].OpenProjects = []string{"payroll"}
 	}},

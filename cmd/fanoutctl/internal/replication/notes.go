@@ -196,7 +196,7 @@ func (r *review) checkGroups() {
 		if slices.ContainsFunc(r.rule.selected, func(name string) bool { return !granted(name) || !subscribed(name) }) {
 			r.unseen = true
 		}
-		r.noteList("nobody would deliver %s to %s, since headquarters does not grant it: see fanoutctl access apply",
+		r.noteList("nobody would deliver %s to %s, since headquarters does not grant it: see fanoutctl get access -o yaml",
 			r.rule.outside(granted), g.Group)
 		r.noteList("nobody would deliver %s to %s, which does not subscribe to it: "+
 			"add it to subscribe.repositories of all agents there, and restart them", r.rule.outside(subscribed), g.Group)

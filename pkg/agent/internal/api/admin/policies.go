@@ -29,7 +29,7 @@ func newPolicies(req *adminv1.SetPoliciesRequest, current []*catalogv1.Policy) (
 	all, unknown, ok := named.Apply(current, req.GetPolicies(), req.GetRemove())
 	if !ok {
 		return nil, status.Errorf(codes.NotFound,
-			"there is no policy %q; 'fanoutctl policy list' lists those that are", unknown)
+			"there is no policy %q; 'fanoutctl get policies' lists them", unknown)
 	}
 	return &catalogv1.SetPolicies{Policies: all, Compare: true, Expect: current}, nil
 }

@@ -77,7 +77,7 @@ func (s *AccessHandlers) owner(req *adminv1.RevokeRequest) (identity.ID, error) 
 	id := identity.ID{Group: req.GetGroup(), Site: req.GetSite()}
 	if strings.HasPrefix(req.GetUser(), access.OIDC) {
 		return id, status.Errorf(codes.InvalidArgument, "%s logs in and has no certificate; remove their roles with "+
-			"'fanoutctl access apply', and disable them at the login server. If they had a role through a team, their join "+
+			"'fanoutctl apply -f FILE', and disable them at the login server. If they had a role through a team, their join "+
 			"tokens stay valid: find them with 'fanoutctl token list', and delete them", req.GetUser())
 	}
 	if name := req.GetUser(); name != "" { // as roles name them: hq/guangdong/bob

@@ -249,8 +249,8 @@ func (s *SettingsHandlers) draftAccess(ctx context.Context, c *settingsChange, r
 func (s *SettingsHandlers) checkRoles(ctx context.Context, now, next *catalogv1.Access, actor string) error {
 	if faults.GrantsOnly(next) != nil && !access.Open(now) {
 		return status.Errorf(codes.FailedPrecondition, "the file has grants but no bindings, and it replaces the whole "+
-			"table, so everybody with a user certificate would have every role; add the %s that 'fanoutctl access list' "+
-			"shows, or use --force", phrase.Count(len(now.GetBindings()), "binding"))
+			"table, so everybody with a user certificate would have every role; add the %s that "+
+			"'fanoutctl get access -o yaml' shows, or use --force", phrase.Count(len(now.GetBindings()), "binding"))
 	}
 	isAdmin := guard.Allow(ctx, access.Action{Verb: access.Administer}) == nil
 	if !isAdmin { // this is a viewer's dry run, and some admin will apply the change

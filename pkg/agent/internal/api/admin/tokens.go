@@ -83,9 +83,9 @@ func (s *AccessHandlers) createToken(
 	s.Events.Normal("TokenCreated", "", fmt.Sprintf("%s may join %s, by %s", t.GetSite(), t.GetGroup(), actor))
 	if user := t.GetUser(); user != "" {
 		if groups, all := access.Views(table, access.Person{Name: user}); access.Open(table) {
-			resp.Warnings = []string{"No roles apply, so " + user + " may do everything. See 'fanoutctl access apply --help'."}
+			resp.Warnings = []string{"No roles apply, so " + user + " may do everything. See docs/security.md."}
 		} else if !all && len(groups) == 0 {
-			resp.Warnings = []string{user + " has no role yet. Add one to the access file, and run 'fanoutctl access apply'."}
+			resp.Warnings = []string{user + " has no role yet. Add one to the access file, and run 'fanoutctl apply -f FILE'."}
 		} else if access.Check(table, access.Person{Name: user}, access.Action{Verb: access.View, Group: t.GetGroup()}) != nil {
 			resp.Warnings = []string{user + " may not view headquarters. In the command, replace the addresses by that of an " +
 				"agent in " + strings.Join(groups, " or ") + "."}

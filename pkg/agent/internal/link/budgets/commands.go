@@ -37,7 +37,7 @@ func Merge(held []*catalogv1.Budget, req *adminv1.SetBudgetsRequest) ([]*catalog
 	}
 	all, unknown, ok := named.Apply(held, req.GetBudgets(), req.GetRemove())
 	if !ok {
-		return nil, status.Errorf(codes.NotFound, "there is no budget %q; 'fanoutctl budget list' lists them", unknown)
+		return nil, status.Errorf(codes.NotFound, "there is no budget %q; 'fanoutctl get budgets' lists them", unknown)
 	}
 	return all, nil
 }

@@ -104,7 +104,7 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 		"to change that for some time, run fanoutctl budget override %s --rate RATE --for 2h", l.group)
 	if l.total {
 		what = sentence.New("links-from", "all links from %s", l.group)
-		fix = sentence.New("fix-budget-total", "change the budget at headquarters, with fanoutctl budget apply")
+		fix = sentence.New("fix-budget-total", "change the budget at headquarters, with fanoutctl apply -f FILE")
 	}
 	var text *sentence.Sentence
 	switch next := all.Next(now); {

@@ -58,7 +58,7 @@ func (pl *Planner) CheckPlan(
 }
 
 func noPlan(name string) error {
-	return status.Errorf(codes.NotFound, "headquarters keeps no plan %q; 'fanoutctl plan list' lists those that it keeps", name)
+	return status.Errorf(codes.NotFound, "headquarters keeps no plan %q; 'fanoutctl get plans' lists those that it keeps", name)
 }
 
 // groups returns the groups that headquarters knows, with the labels that plans select them by.

@@ -372,7 +372,7 @@ func (w *Why) WhyUnsubscribed(route []*treev1.GroupHealth, ref catalog.Ref) *tre
 			return causes.New(causes.CauseUnsubscribed,
 				sentence.New("not-granted", "headquarters does not grant %s to %s", ref.Repository, g.GetGroup()),
 				sentence.New("fix-not-granted", "ask an administrator of %s to add it to the grants of %s: "+
-					"fanoutctl access apply", grouppath.Headquarters(g.GetGroup()), g.GetGroup()))
+					"fanoutctl apply -f FILE", grouppath.Headquarters(g.GetGroup()), g.GetGroup()))
 		}
 		if !w.Overview.InScope(g.GetGroup(), ref.Repository) {
 			return causes.New(causes.CauseUnsubscribed,

@@ -49,7 +49,7 @@ func (k *Known) All() (out []Fault) {
 		}
 	}
 	if k.Config.Headquarters() {
-		add("policies", "apply the corrected file with fanoutctl policy apply; until then pushes and promotions that the "+
+		add("policies", "correct the file, and run fanoutctl apply -f FILE; until then pushes and promotions that the "+
 			"policy was meant to stop have to wait", k.Policies().Faults())
 	}
 	k.mu.Lock()
@@ -65,8 +65,8 @@ func (k *Known) All() (out []Fault) {
 		if plans := snap.Plans(); !slices.Equal(plans, k.plans) {
 			k.plans, k.ofPlans = plans, Plans(plans)
 		}
-		add("access", "apply the corrected file with fanoutctl access apply", k.ofAccess)
-		add("plans", "apply the corrected file with fanoutctl plan apply; until then promotions with it are refused", k.ofPlans)
+		add("access", "correct the file, and run fanoutctl apply -f FILE", k.ofAccess)
+		add("plans", "correct the file, and run fanoutctl apply -f FILE; until then promotions with it are refused", k.ofPlans)
 	}
 	add("configuration", "correct the file, check it with fanoutd --check, and restart the agent", k.config)
 	return out

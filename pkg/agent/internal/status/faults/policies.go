@@ -84,7 +84,7 @@ func (ps *Policies) findHidden(i int, patterns []string, earlier *pattern.List) 
 	}
 	ps.faults = append(ps.faults, policyFault{policy: i, meant: hidden, hidden: true, text: fmt.Sprintf(
 		"policy %s never applies to %s, because %s all these repositories; put all policies into one file, with %[1]s "+
-			"before %[4]s, and run fanoutctl policy apply --prune", p.GetName(), few(hidden), hiders, names[0])})
+			"before %[4]s, and run fanoutctl apply -f FILE", p.GetName(), few(hidden), hiders, names[0])})
 }
 
 // few lists the first names.
