@@ -86,7 +86,7 @@ groups:
       runbook: docs/alerts.md#fanoutregistrydown
   - alert: FanoutCertificateExpires
     # Short-lived certificates, such as SPIRE's, are renewed late: less than a quarter of their lifetime must be left, too.
-    expr: fanout_certificate_expiry_timestamp_seconds{certificate!="authority"} - time() < 7 * 86400 unless fanout_certificate_expiry_timestamp_seconds{certificate!="authority"} - time() >= fanout_certificate_lifetime_seconds / 4
+    expr: fanout_certificate_expiry_timestamp_seconds{certificate!="authority"} - time() < 14 * 86400 unless fanout_certificate_expiry_timestamp_seconds{certificate!="authority"} - time() >= fanout_certificate_lifetime_seconds / 4
     for: 15m
     labels: {severity: warning}
     annotations:
@@ -110,7 +110,8 @@ groups:
       description: All its certificates expire with it. Add the next authority to the ca files of all agents first, then issue certificates from it, then remove the old one.
       runbook: docs/alerts.md#fanoutauthorityexpires
   - alert: FanoutDiskAlmostFull
-    expr: fanout_disk_free_bytes < 2 * 1024 * 1024 * 1024
+    # Images may fill a disk up to its reserve of 1 GiB. Like fanoutctl status, this warns when half of that is gone.
+    expr: fanout_disk_free_bytes < 512 * 1024 * 1024
     for: 15m
     labels: {severity: warning}
     annotations:

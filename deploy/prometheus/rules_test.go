@@ -42,7 +42,7 @@ var cases = map[string]struct {
 	"FanoutCertificateExpires":   {`fanout_certificate_expiry_timestamp_seconds{certificate="fabric",instance="a"} 86400x90 8640000x30`, 70, 100, `{certificate="fabric", instance="a"}`},
 	"FanoutCertificateEnds":      {"fanout_certificate_expiry_timestamp_seconds{certificate=\"fabric\",instance=\"a\"} 864000x5 3600x60 8640000x30\n  fanout_certificate_expiry_timestamp_seconds{certificate=\"authority\",instance=\"a\"} 3600x100", 25, 75, `{certificate="fabric", instance="a"}`},
 	"FanoutAuthorityExpires":     {"fanout_certificate_expiry_timestamp_seconds{certificate=\"authority\",instance=\"a\"} 86400000x5 4320000x90 86400000x30\n  fanout_certificate_expiry_timestamp_seconds{certificate=\"fabric\",instance=\"a\"} 864000x130", 70, 100, `{certificate="authority", instance="a"}`},
-	"FanoutDiskAlmostFull":       {`fanout_disk_free_bytes{disk="data",instance="a"} 1000000x20 9000000000x20`, 17, 24, `{disk="data", instance="a"}`},
+	"FanoutDiskAlmostFull":       {`fanout_disk_free_bytes{disk="data",instance="a"} 530000000x20 540000000x20`, 17, 24, `{disk="data", instance="a"}`},
 	"FanoutConflicts":            {`fanout_conflicts{instance="a"} 1x20 0x20`, 17, 24, `{}`},
 	"FanoutDeletionsHeld":        {`fanout_deletions_held{instance="a"} 120x20 0x20`, 17, 24, `{}`},
 	"FanoutDrift":                {`fanout_pending_refs{state="drifted",instance="a"} 1x80 0x20`, 65, 85, `{instance="a"}`},
@@ -263,8 +263,8 @@ func TestCertificates(t *testing.T) {
 		life, left, renewed int
 		warns, alarms       bool
 	}{
-		{"of 90 days, 8 left", 90 * day, 8 * day, 0, false, false},
-		{"of 90 days, 6 left", 90 * day, 6 * day, 0, true, false},
+		{"of 90 days, 15 left", 90 * day, 15 * day, 0, false, false},
+		{"of 90 days, 13 left", 90 * day, 13 * day, 0, true, false},
 		{"of 90 days, half a day left", 90 * day, day / 2, 0, true, true},
 		{"of 5 days, 2 left", 5 * day, 2 * day, 0, false, false},
 		{"of 5 days, 1 left", 5 * day, day + 180, 0, true, false},
