@@ -258,9 +258,9 @@ func (d Describe) writeSite(b *described) {
 	b.line("Role", role)
 	b.writeState(m.State, strings.Join(m.remarks(d.AsOf), "; "), m.Revision, m.Lag, m.LagSeconds)
 	fixes := nonEmpty(m.Mend)
-	for _, p := range m.problems(g.Group, d.AsOf) {
-		if p.Fix != "" && !slices.Contains(fixes, p.Fix) {
-			fixes = append(fixes, p.Fix)
+	for _, p := range m.facts().Problems(g.Group, d.AsOf) {
+		if fix := p.Fix.GetText(); fix != "" && !slices.Contains(fixes, fix) {
+			fixes = append(fixes, fix)
 		}
 	}
 	b.list("Fix:", fixes)

@@ -24,8 +24,3 @@ func diskOf(d *treev1.Disk) *Disk {
 	}
 	return disk
 }
-
-// looksLike reports whether two measurements seem to be of one file system.
-func (d *Disk) looksLike(other *Disk) bool {
-	return d != nil && other != nil && d.Free == other.Free && d.Total == other.Total
-}

@@ -33,6 +33,11 @@ func (s *Sentence) Message(text string) *treev1.Sentence {
 		switch arg := arg.(type) {
 		case *Sentence:
 			m.Args = append(m.Args, arg.Message(""))
+		case map[string]any: // a sentence that was read from JSON
+			var inner Sentence
+			inner.ID, _ = arg["id"].(string)
+			inner.Args, _ = arg["args"].([]any)
+			m.Args = append(m.Args, inner.Message(""))
 		case string:
 			m.Args = append(m.Args, &treev1.Sentence{Text: arg})
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/phrase"
@@ -109,10 +110,10 @@ func (t Tree) withSilentSites(about []string, alike []Problem) []string {
 		if !concerned[g.Group] {
 			continue
 		}
-		down, waits := g.isDown(), alike[0].Cause == causeUnheard
+		down, waits := g.facts().IsDown(), alike[0].Cause == cause.Unheard
 		replaced[g.Group] = down || waits
 		for _, m := range g.Members {
-			silent := down || waits && m.isAwaited()
+			silent := down || waits && m.facts().IsAwaited()
 			if silent && !slices.Contains(about, m.Site) {
 				sites = append(sites, m.Site)
 			}
@@ -125,10 +126,10 @@ func (t Tree) withSilentSites(about []string, alike []Problem) []string {
 }
 
 func (d *Status) count(g Group) {
-	affectsAll := g.hasOwnProblem()
+	affectsAll := g.facts().HasOwnProblem()
 	for _, m := range g.Members {
 		d.Sites++
-		if m.healthy(d.AsOf) && !affectsAll {
+		if m.facts().Healthy(d.AsOf) && !affectsAll {
 			d.HealthySites++
 		}
 		if m.BytesLeft > 0 {
@@ -167,7 +168,7 @@ func (d Status) item(alike []Problem) statusItem {
 		}
 		return item
 	}
-	if first.Cause == causePrivateOpen {
+	if first.Cause == cause.PrivateOpen {
 		item.About, item.Summary = first.Affected, first.Summary+"; "+first.Fix
 		item.Command = d.command("tree") + " -o yaml"
 		return item
@@ -183,7 +184,7 @@ func (d Status) item(alike []Problem) statusItem {
 	if len(affected) > 0 {
 		item.Summary += "; this also affects " + phrase.List(affected, statusNames)
 	}
-	commandIsNotEnough := first.Args["end"] != "" || first.Cause == causeVisibility || first.Cause == causeTagsLost
+	commandIsNotEnough := first.Args["end"] != "" || first.Cause == cause.VisibilityDiffers || first.Cause == cause.TagsLost
 	if commandIsNotEnough {
 		item.Summary += "; " + first.Fix
 	}

@@ -10,6 +10,8 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
 )
 
 var statusNow = time.Date(2026, 11, 24, 8, 0, 0, 0, time.UTC)
@@ -25,7 +27,7 @@ func TestStatus_LargeTree(t *testing.T) {
 		province := fmt.Sprint("hq/p", p)
 		tree.Groups = append(tree.Groups, groupOfOne(province, Member{Site: province[3:], State: "syncing", BytesLeft: 1 << 20}))
 		for c := range 10 {
-			m := Member{Site: fmt.Sprint("p", p, "c", c), State: "degraded", Cause: causeDeletion, ExactCause: causeSubscription}
+			m := Member{Site: fmt.Sprint("p", p, "c", c), State: "degraded", Cause: cause.Deletion, ExactCause: cause.Subscription}
 			if c == 9 {
 				m = Member{Site: m.Site, State: "unreachable", Reason: fmt.Sprintf("no report for %dm", p+5)}
 			}
@@ -88,7 +90,7 @@ func TestStatus_EachProblemCounts(t *testing.T) {
 		"everybody can push":                 func(_ *Tree, m *Member) { m.RegistryOpen = true },
 		"publish --existing":                 func(_ *Tree, m *Member) { m.ExistingImages = 1 },
 		"1 B free":                           func(_ *Tree, m *Member) { m.Disk = &Disk{Free: 1} },
-		"tree hq/gd --unhealthy":             func(_ *Tree, m *Member) { m.State, m.Cause = "degraded", causeDeletion },
+		"tree hq/gd --unhealthy":             func(_ *Tree, m *Member) { m.State, m.Cause = "degraded", cause.Deletion },
 		"apply -f FILE":                      func(t *Tree, _ *Member) { t.AccessOpenSince = &statusNow },
 		"not attached":                       func(t *Tree, _ *Member) { t.CutOff = &CutOff{Group: "hq/gd"} },
 		"hq/gd: degraded":                    func(t *Tree, _ *Member) { t.Groups[0].State = "degraded" },

@@ -427,19 +427,6 @@ func elapsed(now, then *time.Time) string {
 	return span(now.Sub(*then))
 }
 
-// span formats a duration with at most two units.
-func span(d time.Duration) string {
-	switch {
-	case d < time.Second:
-		return "1s"
-	case d < time.Minute:
-		return fmt.Sprintf("%ds", d/time.Second)
-	case d < time.Hour:
-		return fmt.Sprintf("%dm%02ds", d/time.Minute, d%time.Minute/time.Second)
-	case d < 24*time.Hour:
-		return fmt.Sprintf("%dh%02dm", d/time.Hour, d%time.Hour/time.Minute)
-	}
-	return fmt.Sprintf("%dd%02dh", d/(24*time.Hour), d%(24*time.Hour)/time.Hour)
-}
+func span(d time.Duration) string { return phrase.Span(d) }
 
 func pad(s string, width int) string { return fmt.Sprintf("%-*s", width, Clean(s)) }

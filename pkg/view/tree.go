@@ -7,7 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 )
 
 // Picture is a Tree with the options for its text. As a document, it is the whole tree.
@@ -39,11 +41,11 @@ func (p Picture) todos() *todos {
 		switch {
 		case x.State != "":
 			out.add(x.Subject.name(), x.Fix)
-		case x.Cause == causePrivateOpen:
+		case x.Cause == cause.PrivateOpen:
 			for _, group := range x.Affected {
 				out.add(group, x.Summary+"; "+x.Fix)
 			}
-		case x.Subject.Site == "" && x.Fix != "", x.Cause == causeTagsLost: // no row shows it
+		case x.Subject.Site == "" && x.Fix != "", x.Cause == cause.TagsLost: // no row shows it
 			out.add(x.Subject.name(), x.Summary+"; "+x.Fix)
 		case x.Severity != SeverityDecision: // decisions have paragraphs of their own
 			out.add(x.Subject.name(), x.Fix)
@@ -122,7 +124,7 @@ func (p Picture) rows() (rows [][]cell) {
 		rows = append(rows, p.groupRow(at))
 		well := foldedGroups{depth: at.depth + 1} // the hidden sites of a group that is shown
 		for _, m := range at.group.Members {
-			if p.Unhealthy && m.healthy(p.AsOf) {
+			if p.Unhealthy && m.facts().Healthy(p.AsOf) {
 				well.site(m)
 			} else {
 				rows = append(rows, p.memberRow(at, m))
@@ -147,7 +149,7 @@ func subtree(all []placed, i int) int {
 }
 
 func (p Picture) allWell(all []placed) bool {
-	return !slices.ContainsFunc(all, func(x placed) bool { return !x.group.healthy(p.AsOf) })
+	return !slices.ContainsFunc(all, func(x placed) bool { return !x.group.facts().Healthy(p.AsOf) })
 }
 
 // foldedGroups summarizes hidden groups, or hidden sites of a group.
@@ -225,7 +227,7 @@ func (p Picture) groupRow(at placed) []cell {
 	if p.Wide {
 		row = append(row, plain(""), plain(""), plain(""), plain(""))
 	}
-	reason := g.reasonOfItsOwn() // that of a site is in its row
+	reason := g.reasonOfItsOwn()                                 // that of a site is in its row
 	if states.Site(g.State) == states.Unreachable && g.Answers { // a group has the state of its worst site
 		reason = nonEmptyJoin("root "+g.Root+" answers", "; ", reason)
 	}
@@ -316,9 +318,9 @@ func (m Member) remarks(now *time.Time) []string {
 
 // warnings returns problems that are not part of the site's state.
 func (m Member) warnings(now *time.Time) (out []string) {
-	for _, p := range m.problems("", now) {
-		if p.State == "" && p.Severity != SeverityDecision { // decisions are below the table
-			out = append(out, p.Summary)
+	for _, p := range m.facts().Problems("", now) {
+		if p.State == "" && p.Severity != problem.Decision { // decisions are below the table
+			out = append(out, p.Summary.GetText())
 		}
 	}
 	return out

@@ -12,13 +12,13 @@ import (
 	"testing"
 )
 
-// TestOneListOfProblems: only pkg/view/problems*.go decides what needs attention, the page reads that from its feed,
+// TestOneListOfProblems: only internal/rules/problem decides what needs attention, the page reads that from its feed,
 // and doctor asks the list about what it measures.
 func TestOneListOfProblems(t *testing.T) {
 	for _, p := range load(t) {
 		rel, _ := p.rel()
 		for _, file := range p.GoFiles {
-			if strings.HasPrefix(path.Join(rel, file), "pkg/view/problems") {
+			if path.Join(rel, file) == "pkg/view/problems.go" { // it converts the list
 				continue
 			}
 			for _, complaint := range complaints(t, filepath.Join(p.Dir, file), nil, checkDeciders) {
@@ -31,7 +31,7 @@ func TestOneListOfProblems(t *testing.T) {
 		t.Fatal(err)
 	}
 	if found := regexp.MustCompile(`get\("(tree|conflicts)"\)|fabric\.js|\.now\(`).Find(script); found != nil {
-		t.Errorf("needs.js uses %s; add the rule to view.ProblemsOf instead", found)
+		t.Errorf("needs.js uses %s; add the rule to internal/rules/problem instead", found)
 	}
 }
 
@@ -39,7 +39,7 @@ func TestOneListOfProblems_RulesBite(t *testing.T) {
 	for src, want := range map[string]int{
 		`package web; var p = view.Problem{Cause: "x"}`: 1,
 		`package view; var p = Problem{Cause: "x"}`:     1,
-		`package view; var ok = goesWell(s, 0)`:         1,
+		`package view; var p = problem.Problem{}`:       1,
 		`package view; var l = notice.Disk(1, 2)`:       1,
 		`package advice; var p = Problem{What: "x"}`:    0,
 
@@ -63,12 +63,12 @@ func checkDeciders(f *ast.File, complain complain) {
 	ast.Inspect(f, func(n ast.Node) bool {
 		switch n := n.(type) {
 		case *ast.CompositeLit:
-			if name := types.ExprString(n.Type); name == "view.Problem" || presents && name == "Problem" {
+			if name := types.ExprString(n.Type); name == "view.Problem" || name == "problem.Problem" || presents && name == "Problem" {
 				complain(n, "only view.ProblemsOf makes problems")
 			}
 		case *ast.CallExpr:
 			name := types.ExprString(n.Fun)
-			judges := name == "goesWell" || strings.HasPrefix(name, "notice.") && name != "notice.Kind"
+			judges := strings.HasPrefix(name, "notice.") && name != "notice.Kind"
 			if presents && judges {
 				complain(n, "present view.ProblemsOf instead of calling "+name)
 			}

@@ -1,0 +1,68 @@
+// Package cause declares the words of docs/reference/causes.md that code refers to. Scripts and alerts know them, so
+// none may change. They are untyped, because the released messages and documents carry them as strings.
+package cause
+
+// These causes are no errors: a site waits for something, or is meant to differ.
+const (
+	Wave      = "held-by-wave"
+	Promotion = "held-for-promotion"
+	Back      = "rolled-back"
+	Frozen    = "frozen"
+	Rollout   = "under-rollout"
+	Deletion  = "deletion-waits"
+	Drift     = "drift"
+	Accepted  = "difference-accepted"
+	Shadow    = "shadow-mode"
+	Together  = "moves-together"
+	Shared    = "shared-storage"
+	Purge     = "purge-blocked"
+	Older     = "older-version" // also of errors
+
+	Subscription = "subscription-waits"
+
+	// The agent that answers a question finds these, not the site itself.
+	Record       = "record-not-received"
+	Unreachable  = "unreachable"
+	Unheard      = "not-heard-of"
+	Unsubscribed = "unsubscribed"
+	NotKept      = "newer-tags-kept"
+	LogDamaged   = "raft-log-damaged"
+	NewerData    = "newer-data"
+	Expired      = "expired"
+	Witness      = "witness"
+	Foreign      = "foreign-epoch"
+	NoRoot       = "no-root"
+	OnlySource   = "source-silent"
+	StateDiffers = "state-differs"
+	NoPlatform   = "no-platform"
+	Withheld     = "news-withheld"
+	Revoked      = "certificate-revoked"
+	Ended        = "certificate-ended"
+	Cloned       = "site-cloned"
+	OtherImage   = "other-image"
+	Budget       = "budget"
+	Clock        = "clock"
+)
+
+// These are causes of errors. The agent's table causes.All explains them, and names those that no other code needs.
+const (
+	AgentError          = "agent-error"
+	ContentAltered      = "content-altered"
+	ContentNowhere      = "content-nowhere"
+	DiskError           = "disk-error"
+	DiskFull            = "disk-full"
+	ImageDoesNotFit     = "image-does-not-fit"
+	NoAccount           = "account-missing"
+	NoMember            = "no-fellow"
+	NoParent            = "no-parent"
+	NoProject           = "missing-project"
+	NoRepository        = "repository-missing"
+	PullRule            = "pull-rule"
+	Quota               = "quota"
+	RaftLog             = "raft-log"
+	ReadOnly            = "read-only"
+	RecordUnsigned      = "record-unsigned"
+	RegistryDisk        = "registry-disk"
+	RegistryTakesNoPush = "registry-takes-no-push"
+	SourcesUnreachable  = "sources-unreachable"
+)

@@ -1,0 +1,25 @@
+package cause
+
+// No site reports these causes. Package problem finds them in the facts.
+const (
+	AccessOpen                 = "access-open"
+	AccountExpires             = "account-expires"
+	AuthorityExpires           = "authority-expires"
+	CertificateExpires         = "certificate-expires"
+	Conflict                   = "conflict"
+	DiskLow                    = "disk-low"
+	ExistingImages             = "existing-images"
+	HTTPCertificateExpires     = "http-certificate-expires"
+	PrivateOpen                = "private-open"
+	RegistryCertificateExpires = "registry-certificate-expires"
+	RegistryDiskLow            = "registry-disk-low"
+	RegistryOpen               = "registry-open"
+	RollbackIncomplete         = "rollback-incomplete"
+	RolloutApproval            = "rollout-approval"
+	RolloutCanary              = "rollout-canary"
+	RolloutPaused              = "rollout-paused"
+	SettingsFaulty             = "settings-faulty"
+	SigningKeyExpires          = "signing-key-expires"
+	TagsLost                   = "tags-lost"
+	VisibilityDiffers          = "visibility-differs"
+)
