@@ -3,14 +3,12 @@ package main
 import (
 	"slices"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/keyid"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// causeRevoked is the cause of a site whose certificate is refused already.
-const causeRevoked = "certificate-revoked"
 
 // retirement describes what "ca rotate --finish" will do: the fabric stops trusting the old authorities. Its methods
 // find the sites that this affects. Authorities are named by their short IDs from package keyid.
@@ -58,7 +56,7 @@ func (r retirement) sitesOf(tree *adminv1.TreeResponse) (out view.RotationSites)
 			keys := m.GetAuthorities()
 			hasNew := slices.Contains(keys.GetIssuers(), r.current)
 			canRenew := m.GetCertificateRenews() && (hasNew || !r.leaked)
-			isRevoked := m.GetTrouble().GetExactCause() == causeRevoked
+			isRevoked := m.GetTrouble().GetExactCause() == cause.Revoked
 			if canRenew || isRevoked {
 				continue
 			}

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/keyid"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -57,7 +58,7 @@ func (r *rotated) agent(kinds ...string) *fake {
 		"reissued":  {Authorities: onNew},
 		"only-new":  {Authorities: &treev1.AuthorityKeys{Issuers: both, Trusted: both[1:]}},
 		"forgotten": {Authorities: onOld},
-		"revoked":   {Authorities: onOld, Trouble: &treev1.Trouble{Cause: "unreachable", ExactCause: causeRevoked}},
+		"revoked":   {Authorities: onOld, Trouble: &treev1.Trouble{Cause: "unreachable", ExactCause: cause.Revoked}},
 		"older":     {CertificateExpires: timestamppb.Now()},
 		"renews":    {CertificateExpires: timestamppb.Now(), CertificateRenews: true}, // an older agent
 		"foreign":   {Authorities: &treev1.AuthorityKeys{Issuers: []uint32{1}, Trusted: []uint32{1}}},

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
@@ -127,5 +128,5 @@ func isStuck(s *adminv1.SiteRef) bool {
 
 // isUnserved reports whether a site has failed to store an image, or refuses to serve it.
 func isUnserved(s *adminv1.SiteRef) bool {
-	return states.Of(s) == states.Failed || s.GetTrouble().GetCause() == causePullRule
+	return states.Of(s) == states.Failed || s.GetTrouble().GetCause() == cause.PullRule
 }

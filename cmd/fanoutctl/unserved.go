@@ -11,14 +11,12 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// causePullRule means that a registry has an image, but refuses to serve it.
-const causePullRule = "pull-rule"
 
 // askUnserved asks the sites of a rollout that has succeeded whether they still serve some images; without any, all of
 // its own. text names those that don't, and is empty if there are none. failure is set if one of them has failed.
@@ -45,7 +43,7 @@ func askUnserved(
 	var failed, others []string
 	for i, image := range images {
 		for _, s := range answers[i] {
-			state, refused := states.Ref(s.State), s.Cause == causePullRule
+			state, refused := states.Ref(s.State), s.Cause == cause.PullRule
 			if state.Is(states.Unsubscribed, states.NoRegistry) || s.Digest == image.GetTo().GetDigest() && !refused ||
 				!slices.ContainsFunc(x.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return g.GetGroup() == s.Group }) {
 				continue

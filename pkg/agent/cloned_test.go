@@ -8,7 +8,7 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 )
 
@@ -38,7 +38,7 @@ func testCloned(t *testing.T) {
 		}
 		why, err := hq.admin.Why(t.Context(),
 			&adminv1.WhyRequest{Ref: ref.String(), Site: city.Config.Site})
-		if why.GetState() != "unknown" || why.GetExactCause() != causes.CauseCloned || !namesBoth(why.GetAnswer()) {
+		if why.GetState() != "unknown" || why.GetExactCause() != cause.Cloned || !namesBoth(why.GetAnswer()) {
 			return fmt.Errorf("why: %v, %v", why, err)
 		}
 		for _, a := range []*live{hq, city} {

@@ -19,8 +19,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -322,7 +322,7 @@ func testWhyWaits(t *testing.T) {
 		l.state("app/web:1", "held", "frozen in hq/gd by user/li")
 	}
 	eventually(t, "headquarters reports it", func() error {
-		if w := hq.why("app/web:1", "s2"); w.GetCause() != causes.CauseFrozen {
+		if w := hq.why("app/web:1", "s2"); w.GetCause() != cause.Frozen {
 			return fmt.Errorf("%v", w)
 		}
 		return nil

@@ -11,6 +11,8 @@ import (
 	"unicode"
 
 	"github.com/dustin/go-humanize"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
 )
 
 // ModeShadow is the mode in which the agent compares and reports, and changes no registry.
@@ -382,7 +384,7 @@ func (c *Config) Warnings() []Warning {
 	if c.OpenRegistry() {
 		warn("set registry.auth.htpasswd to a file of users, or registry.auth.anonymousPull to allow only pulls",
 			"registry.listen is %s, where everybody can push and delete images", c.Registry.Listen)
-		out[len(out)-1].Cause = "registry-open"
+		out[len(out)-1].Cause = cause.RegistryOpen
 	}
 	for _, s := range c.sent() {
 		if u, err := url.Parse(s.url); err == nil && u.Scheme == "http" && !loopback(net.JoinHostPort(u.Hostname(), "80")) {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -142,7 +143,7 @@ func joinEpisodes(episodes []Episode) Episode {
 // reasons returns those of the events for the start and for the end.
 func (e Episode) reasons() (start, end string) {
 	switch {
-	case e.Cause == "site-cloned":
+	case e.Cause == cause.Cloned:
 		return "SiteCloned", "ProblemEnded"
 	case e.groupLost:
 		return "GroupLost", "GroupBack"

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -172,7 +173,7 @@ func (h Hop) write(b *strings.Builder, s Style, now *time.Time, last bool) {
 
 // onlyAway reports whether the only problem of the hop is that it doesn't respond, which Away says.
 func (h Hop) onlyAway() bool {
-	return h.Away != "" && (h.Cause == "unreachable" || h.Cause == "not-heard-of")
+	return h.Away != "" && (h.Cause == cause.Unreachable || h.Cause == cause.Unheard)
 }
 
 func (h Hop) details(now *time.Time, last bool) (lines []string) {

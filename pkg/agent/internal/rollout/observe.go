@@ -9,6 +9,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
@@ -396,7 +397,7 @@ func (o *observer) site(
 	case v.State == states.Drifted:
 		return catalog.ObservedFailed, fmt.Sprintf("%s was changed there, and that is not reverted: %s", ref,
 			p.GetReason())
-	case v.State == states.Failed && failures >= states.FailedAttempts && causes.Exact(p.GetTrouble()) == "quota":
+	case v.State == states.Failed && failures >= states.FailedAttempts && causes.Exact(p.GetTrouble()) == cause.Quota:
 		// Harbor's own words are longer than a reason may be, and do not name the quota.
 		return catalog.ObservedFailed, fmt.Sprintf("%s: %s", ref, causes.Reason(p).GetText())
 	case v.State == states.Failed && failures >= states.FailedAttempts:

@@ -7,6 +7,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
@@ -92,7 +93,7 @@ func otherImage(s *adminv1.SiteRef, own string) *treev1.Trouble {
 		fix = sentence.New("fix-other-image", "check the agents of %s: they, or a group above them, pass on other records "+
 			"than headquarters published; signed records prevent that", grouppath.Parent(s.GetGroup()))
 	}
-	return causes.New(causes.CauseOtherImage, what, fix)
+	return causes.New(cause.OtherImage, what, fix)
 }
 
 // DescribeChange describes what a registry shows that its agent has not processed yet.

@@ -8,6 +8,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -119,7 +120,7 @@ func CorrectReported(site, reason string, t *treev1.Trouble) *treev1.Trouble {
 		return t
 	}
 	older.Site = cmp.Or(older.Site, site)
-	return causes.New(causes.CauseOlder, sentence.Quote(older.Error()), causes.Upgrade(older.Site))
+	return causes.New(cause.Older, sentence.Quote(older.Error()), causes.Upgrade(older.Site))
 }
 
 // later returns the later of two times: a site can't have waited for a record before it was published.

@@ -10,6 +10,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/hosts"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -54,7 +55,7 @@ func CountsInRollouts(h *treev1.SiteHealth, group *treev1.GroupHealth, sites []*
 		return false
 	}
 	sameServer := func(other *treev1.SiteHealth) bool { return hasSameServer(h, other, group) }
-	return causes.Exact(h.GetTrouble()) != causes.CauseNoAccount || workingMember(h, sites, sameServer) == nil
+	return causes.Exact(h.GetTrouble()) != cause.NoAccount || workingMember(h, sites, sameServer) == nil
 }
 
 // workingMember returns a member of a site's group that matches, answers, and can use its registry.

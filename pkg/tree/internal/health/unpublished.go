@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
@@ -12,14 +13,11 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// causeDeletion is the cause of a deletion that waits for approval, as named in pkg/agent.
-const causeDeletion = "deletion-waits"
-
 // Unpublished reports whether a pending ref at a site of headquarters is a push or a deletion that is not
 // published yet, or may be one.
 func Unpublished(p *treev1.PendingRef) bool {
 	return states.Of(p) == states.Unpublished || states.Of(p) == states.Held &&
-		(p.GetPushed() || p.GetTrouble().GetCause() == causeDeletion)
+		(p.GetPushed() || p.GetTrouble().GetCause() == cause.Deletion)
 }
 
 // isDrifted reports whether the registry differs from the catalog and the settings leave it like that, as

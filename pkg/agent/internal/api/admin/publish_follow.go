@@ -16,6 +16,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/waitgoal"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
@@ -164,7 +165,7 @@ func (s *PublishHandlers) publishProgress(
 	out.Urgent = catalog.Urgent(rec, s.Env.Now())
 	notes := []string{urgentNote(rec, s.Env.Now())}
 	for _, site := range w.GetSites() {
-		if causes.Exact(site.GetTrouble()) == causes.CauseCloned && !slices.Contains(notes, site.GetReason()) {
+		if causes.Exact(site.GetTrouble()) == cause.Cloned && !slices.Contains(notes, site.GetReason()) {
 			notes = append(notes, site.GetReason())
 		}
 	}

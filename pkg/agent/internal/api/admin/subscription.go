@@ -12,6 +12,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -42,7 +43,7 @@ func atSubscriber[Req, Res any](
 // waitingSubscriptions returns the waiting changes of this group and, as far as they have reported them, of those below.
 func (s *CatalogHandlers) waitingSubscriptions() (out []*adminv1.WaitingSubscription) {
 	add := func(group string, t *treev1.Trouble) {
-		if causes.Exact(t) == causes.CauseSubscription &&
+		if causes.Exact(t) == cause.Subscription &&
 			!slices.ContainsFunc(out, func(w *adminv1.WaitingSubscription) bool { return w.GetGroup() == group }) {
 			out = append(out, &adminv1.WaitingSubscription{Group: group, Summary: t.GetSummary(), Mend: t.GetMend()})
 		}

@@ -15,6 +15,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
@@ -72,7 +73,7 @@ func (s *StatusHandlers) WhyWithoutRoot(
 		resp.Notes = append(resp.Notes, noRoot+": nothing is known of the groups above; "+fix.GetText())
 		s.Diagnosis.Judge(resp, record, desired)
 		if !s.Node.Replayed() {
-			starting := causes.New(causes.CauseNoRoot,
+			starting := causes.New(cause.NoRoot,
 				sentence.New("log-unconfirmed", "the agent has just started, and a root must confirm its log first"), fix)
 			resp.Hops[0].State, resp.Hops[0].Trouble = string(states.Unknown), starting
 			resp.State = string(states.Unknown)
@@ -89,7 +90,7 @@ func (s *StatusHandlers) WhyWithoutRoot(
 	case record == nil: // it may be in the catalog all the same
 		return nil, status.Error(codes.Unavailable, status.Convert(s.Overview.UnknownRef(view, ref)).Message())
 	}
-	unknown := causes.New(causes.CauseNoRoot,
+	unknown := causes.New(cause.NoRoot,
 		sentence.New("only-root-knows", "only the root of %s would know", s.Config.Group), fix)
 	for _, g := range s.Diagnosis.Route(view, sh.GetGroup())[1:] {
 		resp.Hops = append(resp.Hops, &adminv1.WhyHop{Group: g.GetGroup(), State: string(states.Unknown), Trouble: unknown})

@@ -21,6 +21,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/files/boltfile"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
@@ -70,7 +71,7 @@ func (s *Server) Start(web, socket net.Listener, handler http.Handler) (stop fun
 	refuse := func() error {
 		code := codes.Unavailable
 		switch causes.Exact(s.Problem()) {
-		case causes.CauseLogDamaged, causes.CauseNewerData, causes.CauseStateDiffers: // a retry can't fix it
+		case cause.LogDamaged, cause.NewerData, cause.StateDiffers: // a retry can't fix it
 			code = codes.FailedPrecondition
 		}
 		return status.Errorf(code, "the agent of %s can't start: %s", s.Config.Site, s.reason())

@@ -7,6 +7,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/rules/budget"
 	"github.com/fanout-io/fanout/internal/text/sentence"
@@ -115,7 +116,7 @@ func (r Route) Explain(now time.Time) (_ *treev1.Trouble, stops bool) {
 	default:
 		text = sentence.New("budget-stops-until", "%s stops %s, so content waits for %s", who, what, l.wallClock(now, next))
 	}
-	return causes.New(causes.CauseBudget, text, fix), rate == 0
+	return causes.New(cause.Budget, text, fix), rate == 0
 }
 
 // wallClock returns a time in the zone of the schedule, with the date unless it is within a day.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/lru"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
@@ -44,24 +45,24 @@ func (r *Reporter) Failed(key queue.Key, failure refs.Failure, wait time.Duratio
 	}
 	err = local.WithFreeSpace(r.Env, r.Config.Registry, err)
 	r.Explainer.NoteMissing(ref.Repository, err)
-	cause := r.Explainer.Explain(ref, err)
-	failure.Err, failure.Cause, failure.Next = err, cause, r.Env.Now().Add(wait)
-	if causes.IsPullRule(cause) {
+	why := r.Explainer.Explain(ref, err)
+	failure.Err, failure.Cause, failure.Next = err, why, r.Env.Now().Add(wait)
+	if causes.IsPullRule(why) {
 		r.refused(ref, failure)
 		return
 	}
-	shown := any(cause.GetSummary())
-	if cause.GetCause() == "agent-error" {
+	shown := any(why.GetSummary())
+	if why.GetCause() == cause.AgentError {
 		shown = err // the advice is to report it with the log
 	}
-	if others, tell := r.warned.next(fmt.Sprint(cause.GetCause(), shown, cause.GetMend()), time.Now()); tell {
+	if others, tell := r.warned.next(fmt.Sprint(why.GetCause(), shown, why.GetMend()), time.Now()); tell {
 		r.Logger.Warn("work on a ref failed", "ref", ref.String(), "digest", key.Digest, "error", shown,
-			"cause", cause.GetCause(), "to_do", cause.GetMend(), "attempts", failures, "retry_in", wait, "count", 1+others)
+			"cause", why.GetCause(), "to_do", why.GetMend(), "attempts", failures, "retry_in", wait, "count", 1+others)
 	}
 	r.Logger.Debug("work on a ref failed: the error in full", "ref", ref.String(), "digest", key.Digest, "error", err,
 		"attempts", failures, "retry_in", wait)
-	r.Counts.Failed(cause.GetCause())
-	r.Events.Add("Warning", "Failed", ref.String(), cause.GetSummary(), wording.Error(err))
+	r.Counts.Failed(why.GetCause())
+	r.Events.Add("Warning", "Failed", ref.String(), why.GetSummary(), wording.Error(err))
 	if errors.Is(err, registry.ErrUnavailable) {
 		r.Recheck.Set()
 	}

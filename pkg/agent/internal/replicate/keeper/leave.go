@@ -5,6 +5,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -78,7 +79,7 @@ func (k *Keeper) leaveForeign(ctx context.Context, f *facts) error {
 		// The deletion is done, but people should see that the site still shows the tag.
 		k.leave(f, refs.Accepted,
 			"pushed here, and never at headquarters: the deletion leaves it as it is",
-			causes.New(causes.CauseAccepted,
+			causes.New(cause.Accepted,
 				sentence.New("foreign-tag", "it was pushed there, and never at headquarters; the deletion leaves it as it is"),
 				sentence.New("fix-foreign-tag", "delete the tag in the site's registry, if it is not wanted there")))
 		return nil

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -99,8 +100,8 @@ func (m *Missing) Search(ctx context.Context) {
 func (m *Missing) update(before, now map[string]bool) {
 	pending, _ := m.Refs.PendingRefs()
 	for p := range pending {
-		cause := causes.Exact(p.GetTrouble())
-		if cause != causes.CauseNoRepository && cause != causes.CauseNoProject {
+		exact := causes.Exact(p.GetTrouble())
+		if exact != cause.NoRepository && exact != cause.NoProject {
 			continue
 		}
 		ref := catalog.Ref{Repository: p.GetRepository(), Tag: p.GetTag()}
@@ -108,8 +109,8 @@ func (m *Missing) update(before, now map[string]bool) {
 			m.Queue.Add(queue.KeyOf(ref))
 			continue
 		}
-		if fix := m.Explainer.FixFor(cause, ref); fix.GetText() != p.GetTrouble().GetMend() {
-			m.Refs.Advise(ref, cause, fix)
+		if fix := m.Explainer.FixFor(exact, ref); fix.GetText() != p.GetTrouble().GetMend() {
+			m.Refs.Advise(ref, exact, fix)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -30,7 +31,7 @@ func (k *Keeper) watch(ctx context.Context, f *facts, d reconcile.Decision) erro
 		why = causes.Shadow(would, d.Reason)
 	case reconcile.Report, reconcile.Accept:
 		would = sentence.New("would-leave", "would leave the tag as it is")
-		why = causes.New(causes.CauseAccepted,
+		why = causes.New(cause.Accepted,
 			sentence.New("stays-after-shadow", "it stays as it is, also after the shadow mode: %s", sentence.Quote(d.Reason)), nil)
 	}
 	k.leave(f, refs.Accepted, would.GetText()+": "+d.Reason, why)

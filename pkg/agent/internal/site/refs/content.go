@@ -5,6 +5,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -91,7 +92,7 @@ type lackingLayers struct {
 
 func (l *lackingLayers) difference() Difference {
 	return Difference{State: Accepted, Shows: l.digest, Reason: "shown without its foreign layers: " + l.why.Error(),
-		Cause: causes.New(causes.CauseOlder,
+		Cause: causes.New(cause.Older,
 			sentence.New("without-foreign-layers", "it is shown without its foreign layers, since %s", sentence.Quote(l.why.Error())),
 			causes.Upgrade(l.why.Site))}
 }

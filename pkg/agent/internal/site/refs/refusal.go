@@ -7,6 +7,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -92,7 +93,7 @@ func (t *Table) loadUnserved() error {
 // waits for a wave, since that rollout may bring the image that replaces the refused one.
 func (t *Table) Refuse(ref catalog.Ref, f Failure, waits bool) {
 	record, wanted := t.deps.Desired.Record(ref)
-	forWave := desired.HeldReason(record, wanted) != nil && causes.Held(record).GetCause() == causes.CauseWave
+	forWave := desired.HeldReason(record, wanted) != nil && causes.Held(record).GetCause() == cause.Wave
 	state := Failed
 	switch {
 	case forWave && t.HasAhead(record):

@@ -14,6 +14,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -25,67 +26,22 @@ import (
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
-// CauseNoAccount is the cause of an error in All: the site has no account for its registry.
-const CauseNoAccount = "account-missing"
-
-// These causes are no errors: a site waits for something, or is meant to differ. The causes of errors are in All.
-const (
-	CauseWave      = "held-by-wave"
-	causePromotion = "held-for-promotion"
-	causeBack      = "rolled-back"
-	CauseFrozen    = "frozen"
-	causeRollout   = "under-rollout"
-	CauseDeletion  = "deletion-waits"
-	causeDrift     = "drift"
-	CauseAccepted  = "difference-accepted"
-	causeShadow    = "shadow-mode"
-	causeTogether  = "moves-together"
-	causeShared    = "shared-storage"
-	causePurge     = "purge-blocked"
-	CauseOlder     = "older-version" // also of errors
-
-	CauseSubscription = "subscription-waits"
-
-	// The agent that answers a question finds these, not the site itself.
-	CauseRecord       = "record-not-received"
-	CauseUnreachable  = "unreachable"
-	CauseUnheard      = "not-heard-of"
-	CauseUnsubscribed = "unsubscribed"
-	CauseNotKept      = "newer-tags-kept"
-	CauseLogDamaged   = "raft-log-damaged"
-	CauseNewerData    = "newer-data"
-	CauseExpired      = "expired"
-	causeWitness      = "witness"
-	CauseForeign      = "foreign-epoch"
-	CauseNoRoot       = "no-root"
-	CauseOnlySource   = "source-silent"
-	CauseStateDiffers = "state-differs"
-	CauseNoPlatform   = "no-platform"
-	CauseWithheld     = "news-withheld"
-	CauseRevoked      = "certificate-revoked"
-	CauseEnded        = "certificate-ended"
-	CauseCloned       = "site-cloned"
-	CauseOtherImage   = "other-image"
-	CauseBudget       = "budget"
-	causeClock        = "clock"
-)
-
 // widerCauses maps an exact cause to the wider one that earlier releases reported for it. Scripts and alerts know the
 // wider one, so it stays the cause in documents and metrics, and the exact one stands beside it.
 var widerCauses = map[string]string{
-	CauseNoAccount:                 "credentials",
+	cause.NoAccount:                "credentials",
 	"blob-damaged":                 "registry-digest",
-	"certificate-ended":            "unreachable",
-	"certificate-revoked":          "unreachable",
-	"expired":                      "difference-accepted",
-	"frozen-image-lost":            "content-nowhere",
+	cause.Ended:                    cause.Unreachable,
+	cause.Revoked:                  cause.Unreachable,
+	cause.Expired:                  cause.Accepted,
+	"frozen-image-lost":            cause.ContentNowhere,
 	"holds-refused":                "registry-refuses",
-	"image-does-not-fit":           "registry-disk",
+	cause.ImageDoesNotFit:          cause.RegistryDisk,
 	"manifest-refused":             "registry-refuses",
-	"newer-data":                   "older-version",
+	cause.NewerData:                cause.Older,
 	"old-format":                   "content-invalid",
 	"policy-faulty":                "refused-by-catalog",
-	"raft-log-damaged":             "raft-log",
+	cause.LogDamaged:               cause.RaftLog,
 	"registry-certificate-expired": "registry-certificate",
 	"registry-certificate-name":    "registry-certificate",
 	"registry-damaged":             "registry-digest",
@@ -93,26 +49,24 @@ var widerCauses = map[string]string{
 	"registry-storage":             "registry-error",
 	"rights-delete":                "rights",
 	"rights-read":                  "rights",
-	"rolled-back":                  "held-for-promotion",
-	"subscription-waits":           "deletion-waits",
-	"shadow-mode":                  "difference-accepted",
-	"site-cloned":                  "not-heard-of",
-	"source-failing":               "sources-unreachable",
-	"spool-full":                   "disk-full",
+	cause.Back:                     cause.Promotion,
+	cause.Subscription:             cause.Deletion,
+	cause.Shadow:                   cause.Accepted,
+	cause.Cloned:                   cause.Unheard,
+	"source-failing":               cause.SourcesUnreachable,
+	"spool-full":                   cause.DiskFull,
 	"upload-lost":                  "registry-refuses",
 }
 
-const causePullRule = "pull-rule"
-
 // IsPullRule reports whether a problem is that a rule of the registry refuses a pull.
-func IsPullRule(t *treev1.Trouble) bool { return t.GetCause() == causePullRule }
+func IsPullRule(t *treev1.Trouble) bool { return t.GetCause() == cause.PullRule }
 
 // Refusal returns such a problem from the words of the site that has it, or nil without a summary.
 func Refusal(summary, fix string) *treev1.Trouble {
 	if summary == "" {
 		return nil
 	}
-	return New(causePullRule, sentence.Quote(summary), sentence.Quote(fix))
+	return New(cause.PullRule, sentence.Quote(summary), sentence.Quote(fix))
 }
 
 // Cause is a reason why a ref can't be delivered or published. Names in braces in summary and fix are placeholders,
@@ -158,31 +112,31 @@ var All = []Cause{
 	{"registry-storage", of(registry.ErrStorage),
 		"the registry redirects to its storage at {registry}, which does not serve the content{figures}",
 		"check the storage at {registry}, the registry's keys for it, and the clocks of both"},
-	{"quota", when(opsWrite, both(of(registry.ErrQuota), answered(400, 499))),
+	{cause.Quota, when(opsWrite, both(of(registry.ErrQuota), answered(400, 499))),
 		"the quota of project {project} is used up{figures}",
 		"raise the quota of project {project} in {registry}"},
 	{"holds-refused", as[*PrivateError],
 		"staged content can't be kept private in {there}{figures}",
 		"run fanoutctl doctor at {site}, and follow its advice on holds"},
-	{causePullRule, when(opsRead, of(registry.ErrPullRule)),
+	{cause.PullRule, when(opsRead, of(registry.ErrPullRule)),
 		"a policy of the registry forbids pulling {ref}{said}",
 		"scan, sign or fix the image, as project {project} in {registry} requires"},
 	{"immutable-tag", when(opsTag, of(registry.ErrImmutable)),
 		"a rule of the registry makes {ref} immutable",
 		"change the rule for immutable tags of {there} in {registry}"},
-	{"read-only", when(opsChange, of(registry.ErrReadOnly)),
+	{cause.ReadOnly, when(opsChange, of(registry.ErrReadOnly)),
 		"the registry is in read-only mode",
 		"turn off read-only mode in {registry}"},
 	{"proxy-cache", when(opsNamed, of(registry.ErrProxyCache)),
 		"project {project} is a proxy cache and accepts no pushes",
 		"push the image to another project"},
-	{CauseNoProject, of(registry.ErrNoProject),
+	{cause.NoProject, of(registry.ErrNoProject),
 		"the registry has no project {project}, and the agent's account may not create it",
 		"create {projects} in {registry}"},
 	{"upload-lost", when(opsUpload, coded("BLOB_UPLOAD_UNKNOWN", "BLOB_UPLOAD_INVALID", "RANGE_INVALID")),
 		"the registry lost an upload before it was complete",
 		"let all replicas of {registry} use the same storage and the same http.secret"},
-	{CauseNoRepository, when(opsWrite, of(registry.ErrNotFound)),
+	{cause.NoRepository, when(opsWrite, of(registry.ErrNotFound)),
 		"the registry has no repository {there}, and does not create repositories on push",
 		"create {repositories} in {registry}"},
 	{"repository-name", when(opsNamed, of(registry.ErrName)),
@@ -206,7 +160,7 @@ var All = []Cause{
 	{"blob-unknown", when(opsPut, of(registry.ErrBlobUnknown)),
 		"the registry lost content that was just pushed to it",
 		"do not run the garbage collector of {registry} while images are pushed"},
-	{CauseNoAccount, as[*noAccountError],
+	{cause.NoAccount, as[*noAccountError],
 		"the registry requires an account, but registry.username is not set",
 		"set registry.username and registry.passwordFile of {site}, and restart its agent"},
 	{"credentials", either(passwordRefused, when(opsLogin, either(of(registry.ErrUnauthorized),
@@ -237,10 +191,10 @@ var All = []Cause{
 	{"registry-damaged", when(opsRead, both(of(registry.ErrDigest), answered(0, 399))),
 		"the registry returns content that does not match its digest",
 		"run fanoutctl verify {site} --deep --repair"},
-	{"image-does-not-fit", as[*NoRoomError],
+	{cause.ImageDoesNotFit, as[*NoRoomError],
 		"the disk of the registry is full, and the image needs {lacks} more",
 		"free space on the disk of {storage}"},
-	{"registry-disk", either(as[*DiskFullError], of(registry.ErrDiskFull)),
+	{cause.RegistryDisk, either(as[*DiskFullError], of(registry.ErrDiskFull)),
 		"the disk of the registry is full",
 		"free space on the disk of {storage}"},
 	{"registry-certificate-expired", certificateExpired,
@@ -265,7 +219,7 @@ var All = []Cause{
 	{"registry-deletes-not", when(opsDelete, of(registry.ErrUnsupported)),
 		"deletion is disabled in the registry",
 		"enable deletion in {registry}"},
-	{"registry-takes-no-push", when(opsWrite, answered(http.StatusMethodNotAllowed, http.StatusMethodNotAllowed)),
+	{cause.RegistryTakesNoPush, when(opsWrite, answered(http.StatusMethodNotAllowed, http.StatusMethodNotAllowed)),
 		"the registry accepts no pushes; it may be a mirror",
 		"set registry.url of {site} to a registry that accepts pushes, and restart its agent"},
 	{"manifest-refused", when(opsPut, otherManifest),
@@ -301,43 +255,43 @@ var All = []Cause{
 	{"blob-larger-than-spool", of(store.ErrTooLarge),
 		"a blob is larger than the spool",
 		"raise limits.spool of {site} above the size of the blob, and restart its agent"},
-	{"disk-full", either(of(syscall.ENOSPC), of(syscall.EDQUOT)),
+	{cause.DiskFull, either(of(syscall.ENOSPC), of(syscall.EDQUOT)),
 		"the disk of the agent is full",
 		"free space on the disk of {disk}"},
 	{"spool-full", of(store.ErrNoSpace),
 		"the spool is full of content that is in use",
 		"raise limits.spool of {site}, and restart its agent"},
-	{"disk-error", either(as[*fs.PathError], files.IsDiskFault, of(store.ErrDamaged)),
+	{cause.DiskError, either(as[*fs.PathError], files.IsDiskFault, of(store.ErrDamaged)),
 		"the disk of the agent fails",
 		"check the disk of {disk}"},
 
 	// No site sends the content.
-	{CauseOlder, func(err error) bool { return transfer.OlderVersionOf(err) != nil },
+	{cause.Older, func(err error) bool { return transfer.OlderVersionOf(err) != nil },
 		"{older} runs a version that does not carry {kind}",
 		"upgrade the agent of {older}"},
-	{"content-altered", either(of(transfer.ErrBadSource), anySource(transfer.ErrCorrupt),
+	{cause.ContentAltered, either(of(transfer.ErrBadSource), anySource(transfer.ErrCorrupt),
 		of(store.ErrDigestMismatch)),
 		"the received content does not match its digest",
 		"run fanoutctl verify{source} --deep --repair"},
-	{CauseOnlySource, func(err error) bool { return len(transfer.SilentSites(err)) > 0 },
+	{cause.OnlySource, func(err error) bool { return len(transfer.SilentSites(err)) > 0 },
 		"{silent} does not answer, and no other site has the content",
 		"start the agent of {silent}, or fix the network to it"},
 	{"source-failing", func(err error) bool { return len(transfer.FailingSites(err)) > 0 },
 		"{failing} answers, but can't send the content",
 		"check the registry and the disk of {failing}"},
-	{"no-parent", anySource(ErrNoParent),
+	{cause.NoParent, anySource(ErrNoParent),
 		"no site with a registry in the group above can be reached, and no member of this group has the content",
 		"start the agents beside the registries of {parent}, or fix the network to them"},
-	{"no-fellow", anySource(ErrNoMember),
+	{cause.NoMember, anySource(ErrNoMember),
 		"no other member of {group} can be reached",
 		"start the other agents of {group}, or fix the network to them"},
-	{"content-nowhere", of(transfer.ErrNotFound),
+	{cause.ContentNowhere, of(transfer.ErrNotFound),
 		"no site that can be reached has the content",
 		"push {ref} again at headquarters"},
 	{"not-in-scope", of(transfer.ErrDenied),
 		"the group above does not provide it to this group",
 		"add {repository} to subscribe.repositories in the Group document for {parent}, or, if the configuration of its agents sets it, change that and restart them"},
-	{"sources-unreachable", either(
+	{cause.SourcesUnreachable, either(
 		of(transfer.ErrUnavailable), of(transfer.ErrStalled), of(transfer.ErrTruncated), of(transfer.ErrProtocol)),
 		"no source can provide the content now",
 		"run fanoutctl tree at headquarters to see which site has a problem"},
@@ -351,12 +305,12 @@ var All = []Cause{
 	{"record-altered", of(trust.ErrForged),
 		"its record is not as headquarters signed it, so {site} keeps what it has",
 		"check the agents of {parent}: one of them, or of a group above it, changed the record"},
-	{"record-unsigned", of(trust.ErrUnsigned),
+	{cause.RecordUnsigned, of(trust.ErrUnsigned),
 		"headquarters has not signed its record, and trust.records of {site} requires that",
 		"set trust.key at headquarters, and upgrade all agents between it and {site}"},
 
 	// Publishing, and everything else.
-	{CauseNoRoot, either(of(tree.ErrNoRoot), of(tree.ErrNotRoot), of(tree.ErrUnknownOutcome), of(tree.ErrStopped)),
+	{cause.NoRoot, either(of(tree.ErrNoRoot), of(tree.ErrNotRoot), of(tree.ErrUnknownOutcome), of(tree.ErrStopped)),
 		"the group has no root now, so nothing can be published",
 		"start the members of {group} that are down"},
 	{"refused-by-root", either(of(tree.ErrRefused), of(tree.ErrRubbish), of(tree.ErrRemoved)),
@@ -368,7 +322,7 @@ var All = []Cause{
 	{"refused-by-catalog", as[*catalog.Refusal],
 		"the catalog rejects the change{said}",
 		"run fanoutctl where {ref} to see what it conflicts with"},
-	{"raft-log", of(ErrBehind),
+	{cause.RaftLog, of(ErrBehind),
 		"the raft log of {site} can't be written, so its catalog is out of date",
 		"check the disk of {disk}"},
 	{"keeps-changing", of(ErrChanged),
@@ -377,7 +331,7 @@ var All = []Cause{
 	{"timed-out", of(context.DeadlineExceeded),
 		"the operation timed out",
 		"check the load of {site} and of {registry}"},
-	{"agent-error", func(error) bool { return true },
+	{cause.AgentError, func(error) bool { return true },
 		"the agent has an internal error{said}",
 		"report it with the log of {site}"},
 }

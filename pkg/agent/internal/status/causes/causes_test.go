@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/testing/surface"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
@@ -66,15 +67,15 @@ func TestCauses_ReferrersNotListed(t *testing.T) {
 func names(t *testing.T) map[string]bool {
 	t.Helper()
 	fixes := map[string]bool{}
-	for _, k := range All {
-		fixes[k.Name] = k.fix != ""
-	}
-	source, err := os.ReadFile("causes.go")
+	source, err := os.ReadFile(moduleRoot + "/internal/names/cause/cause.go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, m := range regexp.MustCompile(`(?m)^\t[Cc]ause\w+ += "([a-z-]+)"`).FindAllStringSubmatch(string(source), -1) {
+	for _, m := range regexp.MustCompile(`(?m)^\t\w+ += "([a-z-]+)"`).FindAllStringSubmatch(string(source), -1) {
 		fixes[m[1]] = false // only some have a fix
+	}
+	for _, k := range All {
+		fixes[k.Name] = k.fix != ""
 	}
 	if len(fixes) < 45 {
 		t.Fatalf("only %d causes are found", len(fixes))
@@ -156,7 +157,7 @@ func TestCauses_Wider(t *testing.T) {
 func TestShadow(t *testing.T) {
 	t.Parallel()
 	got := Shadow(Would("sha256:1"), "it is missing there")
-	if got.GetCause() != CauseAccepted || got.GetExactCause() != "shadow-mode" || !strings.Contains(got.GetMend(), "harbor cutover") {
+	if got.GetCause() != cause.Accepted || got.GetExactCause() != "shadow-mode" || !strings.Contains(got.GetMend(), "harbor cutover") {
 		t.Errorf("got %v", got)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/phrase"
@@ -110,7 +111,7 @@ func (x *Explainer) CallerError(ctx context.Context, ref catalog.Ref, err error)
 	}
 	t := x.Explain(ref, err)
 	code := codes.FailedPrecondition
-	if errors.Is(err, registry.ErrUnavailable) || t.GetCause() == CauseNoRoot {
+	if errors.Is(err, registry.ErrUnavailable) || t.GetCause() == cause.NoRoot {
 		code = codes.Unavailable
 	}
 	st := status.New(code, t.GetSummary())
@@ -165,8 +166,8 @@ func (x *Explainer) placeholders(ref catalog.Ref) values {
 		"{parent}":       cmp.Or(grouppath.Parent(x.Config.Group), x.Config.Group),
 		"{source}":       "", // the site that sent wrong bytes, as an argument
 
-		"{repositories}": x.ToCreate(CauseNoRepository, ref.Repository, maxToCreate),
-		"{projects}":     x.ToCreate(CauseNoProject, ref.Repository, maxToCreate),
+		"{repositories}": x.ToCreate(cause.NoRepository, ref.Repository, maxToCreate),
+		"{projects}":     x.ToCreate(cause.NoProject, ref.Repository, maxToCreate),
 	}
 	if ref.Tag != "" {
 		v["{ref}"] = ref.String()

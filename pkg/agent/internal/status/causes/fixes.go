@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io/fs"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
@@ -41,7 +42,7 @@ func (x *Explainer) fixOf(c Cause, err error) template {
 		return fix
 	}
 	isHarbor := x.Config.Registry.Type == registry.TypeHarbor
-	if c.Name == CauseNoAccount && isHarbor {
+	if c.Name == cause.NoAccount && isHarbor {
 		return fixHarborSetup
 	}
 	if c.Name == "credentials" && errors.Is(err, fs.ErrPermission) {

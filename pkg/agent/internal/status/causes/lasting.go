@@ -4,6 +4,8 @@ import (
 	"slices"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
 )
 
 // lastingForImage are the causes that concern only an image or its project, and that no further attempt removes.
@@ -12,16 +14,16 @@ var lastingForImage = []string{
 	"frozen-image-lost", "holds-refused", "image-does-not-fit", "immutable-tag", "manifest-refused", "name-taken",
 	"name-without-project", "old-format", "platforms-refused", "project-name", "proxy-cache", "quota",
 	"registry-deletes-not", "registry-refuses", "repository-name", "rights-delete", "too-large",
-	CauseNoProject, CauseNoRepository, CauseOlder, causePullRule, "content-nowhere",
+	cause.NoProject, cause.NoRepository, cause.Older, cause.PullRule, "content-nowhere",
 }
 
 // LastsForImage reports whether a problem keeps an image from a site until a person acts, while other images arrive.
 func LastsForImage(t *treev1.Trouble) bool { return slices.Contains(lastingForImage, Exact(t)) }
 
 // WaitsForSet reports whether a tag only waits for the other tags of its rollout.
-func WaitsForSet(t *treev1.Trouble) bool { return Exact(t) == causeTogether }
+func WaitsForSet(t *treev1.Trouble) bool { return Exact(t) == cause.Together }
 
 // SuggestsReadOnly reports whether a problem may mean that the registry accepts no push at all.
 func SuggestsReadOnly(t *treev1.Trouble) bool {
-	return Exact(t) == "read-only" || Exact(t) == "registry-takes-no-push"
+	return Exact(t) == cause.ReadOnly || Exact(t) == cause.RegistryTakesNoPush
 }

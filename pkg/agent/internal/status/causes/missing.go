@@ -5,18 +5,14 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
 
-const (
-	CauseNoRepository = "repository-missing"
-	CauseNoProject    = "missing-project"
-
-	// maxToCreate bounds the names in one piece of advice.
-	maxToCreate = 20
-)
+// maxToCreate bounds the names in one piece of advice.
+const maxToCreate = 20
 
 // Missing collects the repositories that the registry lacks and does not create itself, so that a person can create all
 // of them at once. Amazon ECR has only repositories that were created before, and a Harbor may have only such projects.
@@ -78,20 +74,20 @@ func (x *Explainer) MustCreate(err error) bool {
 // MissingCause returns the cause of pushes that fail because something must be created first.
 func (x *Explainer) MissingCause() string {
 	if x.Config.Registry.Type == registry.TypeHarbor {
-		return CauseNoProject
+		return cause.NoProject
 	}
-	return CauseNoRepository
+	return cause.NoRepository
 }
 
 // ToCreate returns what a person must create, such as "repositories a, b and 3 more": everything that is known to be
 // missing, and in any case what a repository needs, if one is given.
-func (x *Explainer) ToCreate(cause, repo string, most int) *sentence.Sentence {
+func (x *Explainer) ToCreate(missing, repo string, most int) *sentence.Sentence {
 	name := x.Names.Rules.Name
-	if cause == CauseNoProject {
+	if missing == cause.NoProject {
 		name = x.ProjectHere
 	}
 	var names []string
-	if cause == x.MissingCause() {
+	if missing == x.MissingCause() {
 		for _, other := range x.Missing.All() {
 			names = append(names, name(other))
 		}
@@ -104,9 +100,9 @@ func (x *Explainer) ToCreate(cause, repo string, most int) *sentence.Sentence {
 			func(n string) bool { return n == name(repo) })...)
 	}
 	switch {
-	case cause == CauseNoProject && len(names) == 1:
+	case missing == cause.NoProject && len(names) == 1:
 		return sentence.New("project", "project %s", names[0])
-	case cause == CauseNoProject:
+	case missing == cause.NoProject:
 		return sentence.New("projects", "projects %s", sentence.List(names, most))
 	case len(names) == 1:
 		return sentence.New("repository", "repository %s", names[0])

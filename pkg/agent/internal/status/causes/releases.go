@@ -6,6 +6,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -21,11 +22,11 @@ func Staged(why *sentence.Sentence) *sentence.Sentence {
 func Held(raw *catalogv1.Record) *treev1.Trouble {
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
 	if id == "" {
-		return New(causePromotion,
+		return New(cause.Promotion,
 			Staged(sentence.New("held-or-rolled-back", "it has not been promoted yet, or it was rolled back")),
 			sentence.New("fix-ask-headquarters", "run fanoutctl why at an agent of headquarters, which knows more"))
 	}
-	return New(CauseWave, Staged(sentence.New("held-by-wave", "it waits for a wave of rollout %s", id)), showRollout(id))
+	return New(cause.Wave, Staged(sentence.New("held-by-wave", "it waits for a wave of rollout %s", id)), showRollout(id))
 }
 
 func showRollout(id string) *sentence.Sentence {
@@ -51,7 +52,7 @@ type Advice struct {
 
 // missed returns the problem of a group that a rollout will not reach.
 func missed(why *sentence.Sentence, a Advice) *treev1.Trouble {
-	t := New(CauseWave, Staged(why), a.Fix)
+	t := New(cause.Wave, Staged(why), a.Fix)
 	t.Promotes = a.Promotes
 	return t
 }
@@ -69,7 +70,7 @@ func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, again func() Advic
 		why = sentence.Colon(why, sentence.Quote(g.GetReason()))
 	}
 	if !catalog.Ended(r) && g.GetWave() >= r.GetWave() {
-		return New(CauseWave, Staged(why),
+		return New(cause.Wave, Staged(why),
 			sentence.New("fix-retry", "run fanoutctl rollout retry %s %s", r.GetId(), g.GetGroup()))
 	}
 	return missed(why, again())
@@ -79,7 +80,7 @@ func LeftOut(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, again func() Advic
 func Behind(r, first *catalogv1.Rollout) *treev1.Trouble {
 	why := sentence.New("behind-rollout", "it waits for rollout %s, which took over a part of rollout %s, and is %s",
 		first.GetId(), r.GetId(), sentence.State(first.GetPhase()))
-	return New(CauseWave, Staged(why), showRollout(first.GetId()))
+	return New(cause.Wave, Staged(why), showRollout(first.GetId()))
 }
 
 // WaveEnded explains, at headquarters, that a rollout ended before a group's wave. r is nil if it is not stored whole any
@@ -110,7 +111,7 @@ func Undone(r *catalogv1.Rollout) *treev1.Trouble {
 		fate = sentence.Detailed(sentence.New("refused-by-gate", "refused by a gate of wave %s", wave.GetName()),
 			sentence.Quote(wave.GetReason()))
 	}
-	return New(causeBack, sentence.New("rolled-back", "its newest image was %s", fate), PromoteAFix())
+	return New(cause.Back, sentence.New("rolled-back", "its newest image was %s", fate), PromoteAFix())
 }
 
 func rolledBack(u *catalogv1.Undone) *sentence.Sentence {
@@ -126,12 +127,12 @@ func stamp(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 // HeldFor explains, at headquarters, what a site waits for that gets an image only with a promotion. back is the rollout
 // that was rolled back with the image, or whose gate refused it; nil: there is none. It returns other problems unchanged.
 func HeldFor(t *treev1.Trouble, ref catalog.Ref, back *catalogv1.Rollout) *treev1.Trouble {
-	promotes := Exact(t) == causePromotion || t.GetPromotes()
+	promotes := Exact(t) == cause.Promotion || t.GetPromotes()
 	switch {
 	case back != nil && promotes:
 		return Undone(back)
-	case Exact(t) == causePromotion:
-		return New(causePromotion, Staged(sentence.New("held-for-promotion", "it has not been promoted yet")),
+	case Exact(t) == cause.Promotion:
+		return New(cause.Promotion, Staged(sentence.New("held-for-promotion", "it has not been promoted yet")),
 			Promote(ref.String()))
 	}
 	return t
@@ -139,20 +140,20 @@ func HeldFor(t *treev1.Trouble, ref catalog.Ref, back *catalogv1.Rollout) *treev
 
 // UnderRollout explains why a change at headquarters is not published: what happened to the ref, such as "pushed here".
 func UnderRollout(what *sentence.Sentence) *treev1.Trouble {
-	return New(causeRollout, sentence.New("under-rollout", "it was %s while a rollout changes it", what),
+	return New(cause.Rollout, sentence.New("under-rollout", "it was %s while a rollout changes it", what),
 		sentence.New("fix-under-rollout", "wait for the end of the rollout"))
 }
 
 // MovesTogether explains why a tag waits for other refs of its rollout.
 func MovesTogether() *treev1.Trouble {
-	return New(causeTogether,
+	return New(cause.Together,
 		sentence.New("moves-together", "its tag changes together with other refs of the rollout, which are not ready there"),
 		sentence.New("fix-moves-together", "run fanoutctl why for the other refs of the rollout"))
 }
 
 // Frozen explains why a freeze keeps a tag as it is.
 func Frozen(f *catalogv1.Freeze, until time.Time) *treev1.Trouble {
-	return New(CauseFrozen, sentence.New("frozen", "its tag is frozen %s", DescribeFreeze(f, until)),
+	return New(cause.Frozen, sentence.New("frozen", "its tag is frozen %s", DescribeFreeze(f, until)),
 		sentence.New("fix-frozen", "to end the freeze sooner, run fanoutctl thaw %s at an agent of %s or above it",
 			f.GetGroup(), f.GetGroup()))
 }
@@ -161,10 +162,10 @@ func Frozen(f *catalogv1.Freeze, until time.Time) *treev1.Trouble {
 // unchanged.
 func FrozenBack(t *treev1.Trouble, back *catalogv1.Rollout) *treev1.Trouble {
 	undone := catalog.UndoneOf(back)
-	if t.GetCause() != CauseFrozen || undone == nil || undone.GetFrozen() != nil {
+	if t.GetCause() != cause.Frozen || undone == nil || undone.GetFrozen() != nil {
 		return t
 	}
-	return New(CauseFrozen,
+	return New(cause.Frozen,
 		sentence.New("frozen-back", "%s; the site keeps an image that was %s", Summary(t), rolledBack(undone)),
 		sentence.New("fix-frozen-back", "to take it back there, too, run fanoutctl rollout rollback %s --frozen", back.GetId()))
 }

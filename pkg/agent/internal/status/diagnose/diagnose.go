@@ -22,6 +22,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
@@ -166,7 +167,7 @@ func inParallel(n int, check func(i int) Check) []Check {
 // Examine makes all checks of this site, in a fixed order.
 func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks := append(d.checkConfig(), d.checkSettings(), d.checkMembership(), d.checkEpoch())
-	checks = append(checks, d.checkQuorum(ctx).about(causes.CauseNoRoot))
+	checks = append(checks, d.checkQuorum(ctx).about(cause.NoRoot))
 	checks = append(checks, d.checkClones()...)
 	checks = append(checks, d.checkPorts(ctx)...)
 	checks = append(checks, d.checkClocks(ctx)...)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/install/harborrights"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
@@ -96,7 +97,7 @@ func checkHarborRights(ctx context.Context, client *harbor.Client, p harbor.Proj
 
 // checkAccount asks when the robot account expires. rights are those that it can have in this Harbor.
 func (d *Doctor) checkAccount(ctx context.Context, client *harbor.Client, rights []harbor.Right, command string) []Check {
-	const name, cause = "registry: account in Harbor", "account-expires"
+	const name = "registry: account in Harbor"
 	if !slices.ContainsFunc(rights, func(r harbor.Right) bool { return r.Resource == "robot" }) {
 		return []Check{ok(name, "Harbor before 2.12 does not tell an account when it expires; its administrator sees that with: "+
 			command+" --dry-run")}
@@ -111,14 +112,14 @@ func (d *Doctor) checkAccount(ctx context.Context, client *harbor.Client, rights
 	case robot == nil:
 		return nil
 	case robot.Expiry().IsZero():
-		return []Check{ok(name, robot.Name+" does not expire").about(cause)}
+		return []Check{ok(name, robot.Name+" does not expire").about(cause.AccountExpires)}
 	}
 	end := robot.Expiry()
 	c := ok(name, robot.Name+" expires on "+end.Format(time.DateOnly)+"; then this site receives and publishes nothing")
 	c.Fix = "extend it in Harbor, or let it never expire: " + asAdministrator + command
 	lifetime := notice.AccountLifetime(robot.Duration, time.Until(end))
 	facts := view.Member{Expiries: view.Expiries{Account: view.Expiry{NotAfter: end, LifetimeSeconds: int64(lifetime.Seconds())}}}
-	return []Check{judge(c.about(cause), facts, d.Env.Now())}
+	return []Check{judge(c.about(cause.AccountExpires), facts, d.Env.Now())}
 }
 
 // checkProjects checks whether each project has a webhook, and whether Harbor reaches this agent.

@@ -9,6 +9,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
@@ -62,7 +63,7 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 	}
 	w.addBudget(resp, raw, view.Groups)
 	w.adviseOnWave(v.last(), raw, w.Overview.Fabric(view))
-	if t := overview.FindSite(view, resp.GetSite()).GetTrouble(); causes.Exact(t) == causes.CauseSubscription {
+	if t := overview.FindSite(view, resp.GetSite()).GetTrouble(); causes.Exact(t) == cause.Subscription {
 		resp.Notes = append(resp.Notes, t.GetSummary()+"; "+t.GetMend())
 	}
 	v.judge()
@@ -97,7 +98,7 @@ func (w *Why) showsOther(h *adminv1.WhyHop, raw *catalogv1.Record) {
 
 // addWave adds details of the wave that a group waits for, where the rollout is known: at headquarters.
 func (w *Why) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
-	if h.GetTrouble().GetCause() != causes.CauseWave || len(raw.GetReleases()) == 0 {
+	if h.GetTrouble().GetCause() != cause.Wave || len(raw.GetReleases()) == 0 {
 		return
 	}
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()
@@ -127,7 +128,7 @@ func (w *Why) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
 		if reason := strings.TrimSpace(open.GetReason()); reason != "" {
 			why = sentence.New("comma", "%s, %s", why, sentence.Quote(reason))
 		}
-		h.Trouble = causes.New(causes.CauseWave, causes.Staged(why), causes.Fix(h.GetTrouble()))
+		h.Trouble = causes.New(cause.Wave, causes.Staged(why), causes.Fix(h.GetTrouble()))
 	}
 }
 
@@ -135,7 +136,7 @@ func (w *Why) addWave(h *adminv1.WhyHop, raw *catalogv1.Record) {
 // nothing to a frozen group, and only headquarters knows more about a rollout.
 func (w *Why) adviseOnWave(h *adminv1.WhyHop, raw *catalogv1.Record, fabric status.Fabric) {
 	t := h.GetTrouble()
-	if t.GetCause() != causes.CauseWave || len(raw.GetReleases()) == 0 {
+	if t.GetCause() != cause.Wave || len(raw.GetReleases()) == 0 {
 		return
 	}
 	id := raw.GetReleases()[len(raw.GetReleases())-1].GetRollout()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/install/serving"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
@@ -51,7 +52,7 @@ func (d *Doctor) checkConfig() []Check {
 // withFaults adds a check for each fault, with the kind of file as its name.
 func (d *Doctor) withFaults(checks []Check) []Check {
 	for _, f := range d.Faults.All() {
-		c := Warn(f.Of, f.Text, f.Fix).about(causeFaults)
+		c := Warn(f.Of, f.Text, f.Fix).about(cause.SettingsFaulty)
 		checks = withFinding(checks, judge(c, view.Member{Faults: f.Text}, d.Env.Now()))
 	}
 	return checks
@@ -92,15 +93,15 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 	out, ends := []Check{ok("certificate", "no TLS: only loopback addresses are used")}, &facts.Expiries
 	if d.Identity != nil {
 		authority := readCertificate("certificate authority", d.Config.TLS.CA, &ends.Authority, now)
-		out = []Check{d.checkOwnCertificate(now), judge(authority.about("authority-expires"), facts, now)}
+		out = []Check{d.checkOwnCertificate(now), judge(authority.about(cause.AuthorityExpires), facts, now)}
 	}
 	if file := d.Config.HTTP.TLS.Cert; file != "" {
 		c := readCertificate("http.tls certificate", file, &ends.HTTP, now)
-		out = append(out, judge(c.about("http-certificate-expires"), facts, now))
+		out = append(out, judge(c.about(cause.HTTPCertificateExpires), facts, now))
 	}
 	if file := d.Config.Registry.TLS.Cert; file != "" {
 		c := readCertificate("registry.tls certificate", file, &ends.Registry, now)
-		out = append(out, judge(c.about("registry-certificate-expires"), facts, now))
+		out = append(out, judge(c.about(cause.RegistryCertificateExpires), facts, now))
 	}
 	return out
 }
@@ -109,7 +110,7 @@ func (d *Doctor) checkCertificates(now time.Time) []Check {
 func (d *Doctor) checkOwnCertificate(now time.Time) Check {
 	const name = "certificate"
 	if err := d.Issuer.Refuse(d.Identity.ID(), d.Identity.Certificate().Leaf); err != nil {
-		return Fail(name, err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site).GetText()).about(causes.CauseRevoked)
+		return Fail(name, err.Error(), overview.FixRevoked(d.Config.Group, d.Config.Site).GetText()).about(cause.Revoked)
 	}
 	if why := ClockBehind(d.Env, d.Identity); why != "" {
 		return Fail(name, why, "check the date here, and correct it with NTP; if it is right, the certificate was issued "+
@@ -121,7 +122,7 @@ func (d *Doctor) checkOwnCertificate(now time.Time) Check {
 	var facts view.Member
 	c := readCertificate(name, d.Config.TLS.Cert, &facts.Expiries.Fabric, now)
 	c.Fix = cmp.Or(c.Fix, "renew "+d.Config.TLS.Cert+"; the agent reads it again by itself, or on SIGHUP")
-	return judge(c.about("certificate-expires"), facts, now)
+	return judge(c.about(cause.CertificateExpires), facts, now)
 }
 
 // ClockBehind returns a sentence if the certificate of a site has not begun by a clock that is believed, and otherwise "".
@@ -168,7 +169,7 @@ func checkRenewal(failure string, end, now time.Time) Check {
 		c.State, c.Detail = CheckWarn, "it "+validity(end, now)+" and can't be renewed now: "+failure
 	}
 	c.Fix = "make sure that this agent reaches a group above; a site that was revoked or removed joins again with a new token"
-	return judge(c.about("certificate-expires"), view.Member{CertificateExpires: &end, CertificateRenews: failure == ""}, now)
+	return judge(c.about(cause.CertificateExpires), view.Member{CertificateExpires: &end, CertificateRenews: failure == ""}, now)
 }
 
 // checkDisk measures the disk of dataDir, in the steps of the site's reports.
@@ -188,5 +189,5 @@ func (d *Doctor) checkDisk() Check {
 		phrase.Bytes(used), phrase.Bytes(limit)))
 	c.Fix = "free space on the disk of " + dir + ", enlarge it, or keep fewer images there"
 	facts := view.Member{Disk: &view.Disk{Free: disk.GetFree(), Total: disk.GetTotal()}}
-	return judge(c.about("disk-low"), facts, d.Env.Now())
+	return judge(c.about(cause.DiskLow), facts, d.Env.Now())
 }

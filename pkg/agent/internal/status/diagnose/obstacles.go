@@ -4,6 +4,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
@@ -64,7 +65,7 @@ func (v *verdict) recordStuck() *treev1.Trouble {
 		case h.GetAway() != "":
 			return reworded(away, sentence.New("record-stuck", "its record has not reached %s, which is unreachable since %s",
 				who, overview.FormatTime(h.GetLastContact())))
-		case h.GetTrouble().GetCause() == causes.CauseWithheld:
+		case h.GetTrouble().GetCause() == cause.Withheld:
 			return h.GetTrouble()
 		}
 		if v.recordProblem != nil {
@@ -72,7 +73,7 @@ func (v *verdict) recordStuck() *treev1.Trouble {
 				return t
 			}
 		}
-		return causes.New(causes.CauseRecord, sentence.New("record-on-its-way",
+		return causes.New(cause.Record, sentence.New("record-on-its-way",
 			"its record is on the way to %s, which is at revision %s of %s", who, h.GetRevision(), h.GetWant()), nil)
 	}
 	return nil
@@ -118,7 +119,7 @@ func unreachableSince(h *adminv1.WhyHop) *sentence.Sentence {
 
 func detached(h *adminv1.WhyHop) *treev1.Trouble {
 	group := h.GetGroup()
-	return causes.New("no-parent",
+	return causes.New(cause.NoParent,
 		sentence.New("detached", "%s is attached to no parent since %s", group, overview.FormatTime(h.GetDetachedSince())),
 		sentence.New("fix-detached", "start the agents of %s, or fix the network from %s to them", grouppath.Parent(group), group))
 }
@@ -135,10 +136,10 @@ func (v *verdict) unreachable(site string) *treev1.Trouble {
 
 // unreachableGroup is the problem of a group whose root does not answer.
 func (v *verdict) unreachableGroup(h *adminv1.WhyHop) *treev1.Trouble {
-	if t := v.unreachable(h.GetRoot()); causes.Exact(t) != causes.CauseUnreachable {
+	if t := v.unreachable(h.GetRoot()); causes.Exact(t) != cause.Unreachable {
 		return t
 	}
-	return causes.New(causes.CauseUnreachable, nil, sentence.New("fix-group-unreachable",
+	return causes.New(cause.Unreachable, nil, sentence.New("fix-group-unreachable",
 		"start the agents of %s, or fix the network from them to the group above", h.GetGroup()))
 }
 

@@ -8,6 +8,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
@@ -58,7 +59,7 @@ func (d *Doctor) checkParents(ctx context.Context) []Check {
 			overview.DescribeCutOff(cut)),
 			"run fanoutctl doctor at an agent of "+cut.GetGroup()+"; nothing is wrong here")
 	}
-	return append([]Check{attachment.about("no-parent")}, checks...)
+	return append([]Check{attachment.about(cause.NoParent)}, checks...)
 }
 
 // judgeAttachment checks to which group this one is attached. parent is empty if there is none, and root if there is no

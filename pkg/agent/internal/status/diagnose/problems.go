@@ -9,6 +9,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/phrase"
@@ -28,7 +29,7 @@ func judge(c Check, facts view.Member, now time.Time) Check {
 			continue
 		}
 		c.State, c.Fix, c.manual = CheckWarn, cmp.Or(c.Fix, problemFix(p)), p.Manual
-		if p.Severity == view.SeverityError || p.Cause == causeFaults { // scripts rely on the exit code for faults
+		if p.Severity == view.SeverityError || p.Cause == cause.SettingsFaulty { // scripts rely on the exit code for faults
 			c.State = CheckFail
 		}
 	}
@@ -38,10 +39,8 @@ func judge(c Check, facts view.Member, now time.Time) Check {
 	return c
 }
 
-const causeFaults = "settings-faulty"
-
 // checkNames are the released names of the checks for some problems that need no probe.
-var checkNames = map[string]string{"access-open": "access", "registry-open": "configuration"}
+var checkNames = map[string]string{cause.AccessOpen: "access", cause.RegistryOpen: "configuration"}
 
 // withProblems adds the listed problems to the checks of a site in a group. A problem that a check is about only adds
 // its link to that check. The others become warnings, since only a failed check changes the exit code.
@@ -116,19 +115,19 @@ func problemFix(p view.Problem) string {
 }
 
 var (
-	noRecord  = []string{causes.CauseRecord}
-	noContact = []string{causes.CauseUnreachable, causes.CauseUnheard, "no-parent"}
+	noRecord  = []string{cause.Record}
+	noContact = []string{cause.Unreachable, cause.Unheard, cause.NoParent}
 )
 
 // effects has the problems that hold up an image without failing its delivery. For each of them, it lists the causes
 // that the hops show instead.
 var effects = map[string][]string{
-	"disk-full":           noRecord,
-	"disk-error":          noRecord,
-	"raft-log":            noRecord,
-	"signing-key-expires": {"record-unsigned", causes.CauseWithheld},
-	"authority-expires":   noContact,
-	"certificate-expires": noContact,
+	cause.DiskFull:           noRecord,
+	cause.DiskError:          noRecord,
+	cause.RaftLog:            noRecord,
+	cause.SigningKeyExpires:  {cause.RecordUnsigned, cause.Withheld},
+	cause.AuthorityExpires:   noContact,
+	cause.CertificateExpires: noContact,
 }
 
 // blocker returns the problem at some hops that has an effect, or nil. It skips the sites that do not answer, since they
@@ -150,7 +149,7 @@ func blocker(problems []view.Problem, hops []*adminv1.WhyHop, effect string) *vi
 
 // recordProblem returns the problem that keeps records from a hop, or nil if none is known.
 func (w *Why) recordProblem(h *adminv1.WhyHop) *treev1.Trouble {
-	p := blocker(w.Overview.Problems(), []*adminv1.WhyHop{h}, causes.CauseRecord)
+	p := blocker(w.Overview.Problems(), []*adminv1.WhyHop{h}, cause.Record)
 	if p == nil {
 		return nil
 	}

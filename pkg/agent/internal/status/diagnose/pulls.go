@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
@@ -17,7 +18,7 @@ import (
 // checkPulls names the refs that a rule of the registry refuses to serve. It returns nothing if there are none.
 func (d *Doctor) checkPulls() []Check {
 	var texts []string
-	c, n := Warn("pulls", "", "").about("pull-rule"), 0
+	c, n := Warn("pulls", "", "").about(cause.PullRule), 0
 	pending, _ := d.Refs.PendingRefs()
 	for p := range pending {
 		if !causes.IsPullRule(p.GetTrouble()) {

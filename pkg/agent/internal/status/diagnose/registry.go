@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
@@ -253,14 +254,14 @@ func (d *Doctor) CheckWebhooksBelow() (out []Check) {
 
 // CheckExisting reports how many images from before fanout are not published.
 func (d *Doctor) CheckExisting() Check {
-	const name, cause = "images from before fanout", "existing-images"
+	const name = "images from before fanout"
 	if n := uint64(d.Existing.Images.Load()); n > 0 {
-		return judge(ok(name, view.ExistingText(n)).about(cause), view.Member{ExistingImages: n}, d.Env.Now())
+		return judge(ok(name, view.ExistingText(n)).about(cause.ExistingImages), view.Member{ExistingImages: n}, d.Env.Now())
 	}
 	if !d.listed() {
 		return Unknown(name, "the agent could not list the registry's repositories")
 	}
-	return ok(name, "none is left unpublished").about(cause)
+	return ok(name, "none is left unpublished").about(cause.ExistingImages)
 }
 
 // CheckPushes checks whether this registry of headquarters has pushes that are not published.

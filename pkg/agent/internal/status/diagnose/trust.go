@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -28,7 +29,7 @@ func judgeTrust(st tree.TrustStatus, keyless bool, now time.Time) Check {
 	const name = "signed records"
 	facts := view.Member{Expiries: view.Expiries{SigningKey: view.Expiry{NotAfter: st.Ends}}}
 	detail := fmt.Sprintf("version %d of the signing keys %s", st.Version, validity(st.Ends, now))
-	keys := judge(ok(name, detail).about("signing-key-expires"), facts, now)
+	keys := judge(ok(name, detail).about(cause.SigningKeyExpires), facts, now)
 	switch {
 	case keys.State == CheckFail: // nothing is signed any more, which also causes errors
 		return keys

@@ -10,6 +10,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/phrase"
@@ -139,7 +140,7 @@ func (v *verdict) delivered(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.T
 		s = sentence.New("at-origin", "%s, where it was pushed", s)
 	}
 	switch {
-	case t.GetCause() == causes.CauseNoPlatform:
+	case t.GetCause() == cause.NoPlatform:
 		return sentence.New("answer-no-platform", "%s has nothing of %s that can be pulled: %s. Nothing is left to do",
 			site, ref, causes.Summary(t)), t
 	case t != nil:

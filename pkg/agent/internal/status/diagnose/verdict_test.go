@@ -12,6 +12,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -146,7 +147,7 @@ func TestVerdict(t *testing.T) {
 		}},
 		{"witness", func(_, _, sz *adminv1.WhyHop) { missing(sz, "witness", causes.Witness()) }},
 		{"not-subscribed", func(_, gd, sz *adminv1.WhyHop) {
-			missing(sz, "unsubscribed", causes.New(causes.CauseUnsubscribed, sentence.Quote("hq/gd does not subscribe to team/app"), sentence.Quote("add it")))
+			missing(sz, "unsubscribed", causes.New(cause.Unsubscribed, sentence.Quote("hq/gd does not subscribe to team/app"), sentence.Quote("add it")))
 			gd.Revision, sz.Revision = 2, 2
 		}},
 		{"unheard", func(_, _, sz *adminv1.WhyHop) {
@@ -204,7 +205,7 @@ func TestShowsOther(t *testing.T) {
 	raw := &catalogv1.Record{Revision: 7, Target: &catalogv1.Descriptor{Digest: "sha256:2"}}
 	for revision, want := range map[uint64]string{6: "waiting", 7: "drifted"} {
 		h := &adminv1.WhyHop{Group: "hq/gd", Site: "gd-a", State: "delivered", Digest: "sha256:1", Revision: revision, Want: 7}
-		if w.showsOther(h, raw); h.GetState() != want || (h.GetTrouble().GetCause() == causes.CauseRecord) != (want == "waiting") {
+		if w.showsOther(h, raw); h.GetState() != want || (h.GetTrouble().GetCause() == cause.Record) != (want == "waiting") {
 			t.Errorf("at revision %d: %v", revision, h)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
@@ -217,7 +218,7 @@ func (w *Why) addRegistryProblem(h *adminv1.WhyHop, ref catalog.Ref) {
 
 func waitForRecord(h *adminv1.WhyHop) {
 	h.State = string(states.Waiting)
-	h.Trouble = causes.New(causes.CauseRecord,
+	h.Trouble = causes.New(cause.Record,
 		sentence.New("record-not-received", "%s has not received the record yet", h.GetGroup()), nil)
 }
 
@@ -233,11 +234,11 @@ func (w *Why) waitHere(h *adminv1.WhyHop) {
 func (w *Why) whyNotKept(group string, ref catalog.Ref) *treev1.Trouble {
 	switch {
 	case !w.Desired.SelectedAt(group, ref):
-		return causes.New(causes.CauseUnsubscribed, causes.NotSelected(group, ref.Tag),
+		return causes.New(cause.Unsubscribed, causes.NotSelected(group, ref.Tag),
 			sentence.New("fix-not-selected", "change subscribe.tags in the Group document for %s, or, if the "+
 				"configuration of its agents sets it, change that and restart them", group))
 	case catalog.SignedDigest(ref.Tag) != "":
-		return causes.New(causes.CauseNotKept,
+		return causes.New(cause.NotKept,
 			sentence.New("signed-not-kept", "%s does not keep the image that this tag signs", group),
 			sentence.New("fix-signed-not-kept", "pin the image, or change subscribe.keep or subscribe.tags of %s", group))
 	}
@@ -246,7 +247,7 @@ func (w *Why) whyNotKept(group string, ref catalog.Ref) *treev1.Trouble {
 
 // notKept explains why a group does not show a tag that is too old.
 func notKept(group string) *treev1.Trouble {
-	return causes.New(causes.CauseNotKept,
+	return causes.New(cause.NotKept,
 		sentence.New("newer-tags-kept", "%s keeps only the newest tags of the repository, and this is not one of them", group),
 		sentence.New("fix-newer-tags-kept", "pin or promote the image, or raise subscribe.keep of %s; a site that has the "+
 			"tag serves it until newer ones have arrived", group))
@@ -344,7 +345,7 @@ func setReported(
 	}
 	h.State, h.Since, h.Digest = s.GetState(), s.GetSince(), s.GetDigest()
 	h.Reason, h.ReasonSentence = s.GetReason(), s.GetReasonSentence()
-	if c := causes.Exact(s.GetTrouble()); c == causes.CauseNoPlatform || c == causes.CauseExpired || c == causes.CauseForeign {
+	if c := causes.Exact(s.GetTrouble()); c == cause.NoPlatform || c == cause.Expired || c == cause.Foreign {
 		h.Trouble = s.GetTrouble()
 	}
 	if overview.IsSilent(sh) {
@@ -369,13 +370,13 @@ func setReported(
 func (w *Why) WhyUnsubscribed(route []*treev1.GroupHealth, ref catalog.Ref) *treev1.Trouble {
 	for _, g := range route {
 		if !catalog.MayHave(w.Node.Catalog().Access(), g.GetGroup(), ref.Repository) {
-			return causes.New(causes.CauseUnsubscribed,
+			return causes.New(cause.Unsubscribed,
 				sentence.New("not-granted", "headquarters does not grant %s to %s", ref.Repository, g.GetGroup()),
 				sentence.New("fix-not-granted", "ask an administrator of %s to add it to the grants of %s: "+
 					"fanoutctl apply -f FILE", grouppath.Headquarters(g.GetGroup()), g.GetGroup()))
 		}
 		if !w.Overview.InScope(g.GetGroup(), ref.Repository) {
-			return causes.New(causes.CauseUnsubscribed,
+			return causes.New(cause.Unsubscribed,
 				sentence.New("unsubscribed", "%s does not subscribe to %s", g.GetGroup(), ref.Repository),
 				sentence.New("fix-unsubscribed", "add %s to subscribe.repositories in the Group document for %s, or, if the "+
 					"configuration of its agents sets it, change that and restart them", ref.Repository, g.GetGroup()))

@@ -16,6 +16,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -162,7 +163,7 @@ func isOutage(e *episode) bool { return states.OfSite(e) == states.Unreachable }
 // echoesOutage reports whether a short problem only repeats an outage. The first report of a group that has just attached
 // may still say that it has no parent.
 func (j *journal) echoesOutage(e *episode) bool {
-	return e.GetCause() == "no-parent" && e.GetGroup() != j.group
+	return e.GetCause() == cause.NoParent && e.GetGroup() != j.group
 }
 
 // startOf returns when a problem has begun, if it is new.

@@ -15,9 +15,9 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -142,7 +142,7 @@ func (r *Recorder) look(j *journal, now time.Time) int {
 func (r *Recorder) announce(e *episode) {
 	group, began := e.GetGroup(), e.GetEnd() == nil
 	switch {
-	case e.GetCause() == causes.CauseCloned && began:
+	case e.GetCause() == cause.Cloned && began:
 		r.Events.Warning("SiteCloned", "", e.GetSummary())
 	case e.GetGroupLost() && began:
 		r.Events.Warning("GroupLost", "", fmt.Sprintf("%s is not attached to %s any more", group, grouppath.Parent(group)))

@@ -3,8 +3,8 @@ package episodes
 import (
 	"time"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
@@ -79,7 +79,7 @@ func (s *sight) sinceLastLook(t *time.Time, now time.Time) bool {
 
 // believes reports whether a problem in the list is more than a report that has not arrived yet.
 func (s *sight) believes(e *episode) bool {
-	if e.GetCause() == causes.CauseUnheard {
+	if e.GetCause() == cause.Unheard {
 		return false
 	}
 	return !isOutage(e) || s.now.Sub(s.subjects[subjectOf(e)].hidden) >= reconnectTime

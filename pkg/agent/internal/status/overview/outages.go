@@ -8,6 +8,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -36,7 +37,7 @@ func (x Outages) Hiding(group string) (view.Problem, bool) {
 // Redirect returns the problem of a site of a group. If the site is silent behind an outage, the result has the fix of
 // that outage, since the site's own agent may well run.
 func (x Outages) Redirect(group string, t *treev1.Trouble) *treev1.Trouble {
-	if causes.Exact(t) != causes.CauseUnreachable {
+	if causes.Exact(t) != cause.Unreachable {
 		return t
 	}
 	outage, hidden := x.Hiding(group)

@@ -11,6 +11,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -30,15 +31,15 @@ func ReportExpected(state string, lastContact *timestamppb.Timestamp) bool {
 // and fix what a person does otherwise.
 func NoReport(who string, expected bool, fix *sentence.Sentence) *treev1.Trouble {
 	if expected {
-		return causes.New(causes.CauseUnheard, sentence.New("not-heard-of", "%s has not reported to the new root yet", who),
+		return causes.New(cause.Unheard, sentence.New("not-heard-of", "%s has not reported to the new root yet", who),
 			sentence.New("fix-ask-again", "ask again in a minute"))
 	}
-	return causes.New(causes.CauseUnheard, sentence.New("does-not-answer", "%s does not answer", who), fix)
+	return causes.New(cause.Unheard, sentence.New("does-not-answer", "%s does not answer", who), fix)
 }
 
 // Unreachable is the problem of a site that does not answer.
 func Unreachable(site string) *treev1.Trouble {
-	return causes.New(causes.CauseUnreachable, IsUnreachable(site),
+	return causes.New(cause.Unreachable, IsUnreachable(site),
 		sentence.New("fix-unreachable", "start the agent of %s, or fix the network to it", site))
 }
 
@@ -52,7 +53,7 @@ func UnreachableSite(h *treev1.SiteHealth) *treev1.Trouble {
 	if !tree.Diverged(h) {
 		return Unreachable(h.GetSite())
 	}
-	return causes.New(causes.CauseStateDiffers, IsUnreachable(h.GetSite()),
+	return causes.New(cause.StateDiffers, IsUnreachable(h.GetSite()),
 		sentence.New("fix-diverged", "the state of %s differs from that of the other members: "+
 			"stop its agent, move 'raft' and 'store' out of its dataDir, and start it again", h.GetSite()))
 }
@@ -88,18 +89,18 @@ func refused(h *treev1.SiteHealth, table *catalogv1.Access, now time.Time) *tree
 		}
 		if h.GetLastContact() == nil {
 			// A new leader can't tell whether the machine was replaced. If it was, "ca unrevoke" would admit the old one.
-			return causes.New(causes.CauseRevoked,
+			return causes.New(cause.Revoked,
 				sentence.New("certificate-once-revoked",
 					"a certificate of %s was revoked by %s at %s, and the site may have got a new one since then",
 					site, r.GetBy(), FormatTime(r.GetAt())),
 				sentence.New("fix-certificate-once-revoked",
 					"if %s has joined again, start its agent or fix the network to it; otherwise let it join with a new token", site))
 		}
-		return causes.New(causes.CauseRevoked, sentence.New("certificate-revoked", "the certificate of %s was revoked by %s at %s",
+		return causes.New(cause.Revoked, sentence.New("certificate-revoked", "the certificate of %s was revoked by %s at %s",
 			site, r.GetBy(), FormatTime(r.GetAt())), FixRevoked(h.GetGroup(), site))
 	}
 	if end := h.GetCertificateExpires(); end != nil && !end.AsTime().After(now) && !h.GetCertificateRenews() {
-		return causes.New(causes.CauseEnded,
+		return causes.New(cause.Ended,
 			sentence.New("certificate-ended", "the certificate of %s ended at %s", site, FormatTime(end)),
 			sentence.New("fix-certificate-ended", "issue a new certificate for %s, and put it into the file of tls.cert "+
 				"there; then start its agent if it does not run", site))
@@ -115,14 +116,15 @@ func FixRevoked(group, site string) *sentence.Sentence {
 
 // OnlySource is the problem of content that only one site has, which does not answer.
 func OnlySource(site string) *treev1.Trouble {
-	return causes.New(causes.CauseOnlySource, sentence.New("only-source", "%s has it and does not answer", site),
+	return causes.New(cause.OnlySource, sentence.New("only-source", "%s has it and does not answer", site),
 		causes.Fix(Unreachable(site)))
 }
 
 // IsSourceProblem reports whether a site lacks content because of others, not because of a problem of its own.
 func IsSourceProblem(t *treev1.Trouble) bool {
 	return slices.Contains([]string{
-		causes.CauseOnlySource, "no-parent", "no-fellow", "content-nowhere", "sources-unreachable", "content-altered",
+		cause.OnlySource, cause.NoParent, cause.NoMember, cause.ContentNowhere,
+		cause.SourcesUnreachable, cause.ContentAltered,
 	}, t.GetCause())
 }
 
@@ -137,7 +139,7 @@ func NoPlatform(site string, wants registry.PlatformSelector, index func() (stor
 		return nil
 	}
 	platforms := strings.Join(strings.Fields(wants.String()), ", ")
-	return causes.New(causes.CauseNoPlatform, sentence.New("no-platform",
+	return causes.New(cause.NoPlatform, sentence.New("no-platform",
 		"the image has none of the platforms that %s subscribes to (%s), so only its index is there", site, platforms), nil)
 }
 

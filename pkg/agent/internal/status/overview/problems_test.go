@@ -10,6 +10,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 )
 
@@ -50,8 +51,8 @@ func TestRefused(t *testing.T) {
 		"valid":                   {&treev1.SiteHealth{Site: "gd-b", Group: "hq/gd", CertificateExpires: at(3 * time.Hour)}, ""},
 	} {
 		got := refused(tt.h, table, noon.Add(2*time.Hour))
-		cause, fix, _ := strings.Cut(tt.want, " ")
-		if (got == nil) != (tt.want == "") || got != nil && (causes.Exact(got) != cause || got.GetCause() != causes.CauseUnreachable ||
+		wantCause, fix, _ := strings.Cut(tt.want, " ")
+		if (got == nil) != (tt.want == "") || got != nil && (causes.Exact(got) != wantCause || got.GetCause() != cause.Unreachable ||
 			!strings.Contains(got.GetMend(), fix)) {
 			t.Errorf("%s: %v", name, got)
 		}

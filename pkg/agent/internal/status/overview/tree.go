@@ -10,6 +10,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/groupconfig"
@@ -176,7 +177,7 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 			m.Reason = m.GetTrouble().GetSummary()
 		}
 	} else if h.GetStarting() && states.OfSite(h) == states.SiteUnknown && m.GetTrouble() == nil {
-		m.Trouble = &treev1.Trouble{Cause: causes.CauseUnheard} // unlike a site that is only awaited, it says so itself
+		m.Trouble = &treev1.Trouble{Cause: cause.Unheard} // unlike a site that is only awaited, it says so itself
 	}
 	if h.GetRegistryType() != "none" && status.HasReported(h) {
 		m.Lag, m.LagSeconds = max(head, h.GetRevision())-h.GetRevision(), o.Lag(h).Seconds()
@@ -189,8 +190,8 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 
 // refusedBy reports whether the others refuse a site because of its certificate.
 func refusedBy(m *adminv1.TreeMember) bool {
-	cause := causes.Exact(m.GetTrouble())
-	return cause == causes.CauseRevoked || cause == causes.CauseEnded
+	exact := causes.Exact(m.GetTrouble())
+	return exact == cause.Revoked || exact == cause.Ended
 }
 
 // Lag returns for how long a site has lacked the oldest record or ref that it should have.

@@ -12,6 +12,7 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
@@ -93,7 +94,7 @@ func (r *Health) setPendingProblem(h *treev1.SiteHealth, pending *Tally, sweepEr
 	case r.Publisher.HeldDeletions() > 0:
 		reason = sentence.New("deletions-wait", "deletions here that wait for approval: %s; see 'fanoutctl deletions list' "+
 			"and publish.deleteLimit", r.Publisher.HeldDeletions())
-		h.Trouble = causes.New(causes.CauseDeletion, reason, nil)
+		h.Trouble = causes.New(cause.Deletion, reason, nil)
 	case r.lostPushes() > 0:
 		state, reason = states.Conflict, describeLost(r.lostPushes())
 	case doubt != nil:
