@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -55,6 +56,7 @@ func testExisting(t *testing.T) {
 	m.leaves("app/api:1", "app/web:1", "tools/lint:1")
 	shown := func() uint64 { return m.overview.Tree("").GetGroups()[0].GetMembers()[0].GetExistingImages() }
 	until(t, "the tree has the count", func() bool { return shown() == 3 })
+	must(t, says(fmt.Sprint(m.overview.Problems()), "existing-images:hq:hq-a"))
 	if since := m.overview.Tree("").GetGroups()[0].GetMembers()[0].GetExistingSince(); !since.IsValid() {
 		t.Error("the tree does not say since when they wait")
 	}

@@ -6,8 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // overwrittenRef is the tag that startGatedMasters delivers.
@@ -58,6 +60,7 @@ func TestOverwrittenPush_LaterRevision(t *testing.T) {
 		m.settled()
 		m.b.agent.handleEvent(t.Context(), push)
 		eventually(t, "the conflict is listed", func() error { return m.a.lists(push.Digest) })
+		m.a.requireProblem(cause.Conflict, view.SeverityDecision, "two pushes")
 		m.settled()
 	})
 	subtestInWorld(t, "a later push wins", func(t *testing.T) {

@@ -8,6 +8,9 @@ import (
 	"time"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // resubscribe restarts sites with another value of subscribe.
@@ -34,6 +37,7 @@ func TestSubscriptionThatRemovesALiveReleaseWaits(t *testing.T) {
 		const mistake = "{keep: 2, tags: {include: ['v*']}}"
 		resubscribe(mistake, a, b)
 		hq.treeSays("a", "degraded", "would remove the live release prod/web:live")
+		hq.requireProblem(cause.Subscription, view.SeverityDecision, a.group)
 		resubscribe(mistake, a, b)
 		hq.push("app/web:v2", image(100, 1))
 		b.shows("app/web:v3", hq.push("app/web:v3", image(100, 1)))
