@@ -18,11 +18,7 @@ import (
 // AddPurge replaces the state of a tag at a site by that of its purge. A site counts as purged only if it says so: an
 // older agent also reports that it has deleted the tag.
 func AddPurge(s *adminv1.SiteRef, h *treev1.SiteHealth, rec *catalogv1.Record) {
-	if !catalog.IsPurge(rec) || states.Of(s) == states.Unknown {
-		return
-	}
-	if states.Of(s) == states.Unsubscribed {
-		addUnreachedPurge(s, h, rec)
+	if !catalog.IsPurge(rec) || states.Of(s).Is(states.Unsubscribed, states.Unknown) {
 		return
 	}
 	report, revision, deleted := h.GetPurges(), rec.GetRevision(), states.Of(s) == states.Delivered
@@ -57,22 +53,5 @@ func AddPurge(s *adminv1.SiteRef, h *treev1.SiteHealth, rec *catalogv1.Record) {
 			sentence.New("purge-waits", "the tag is deleted, and the image is not removed yet"), nil)
 	default:
 		s.Purge = view.PurgeWaits
-	}
-}
-
-// addUnreachedPurge is AddPurge for a site that gets no records of the repository. It counts only if it may still serve
-// a purged image by a tag.
-func addUnreachedPurge(s *adminv1.SiteRef, h *treev1.SiteHealth, rec *catalogv1.Record) {
-	isPurged := func(t *treev1.LeftoverTag) bool { return catalog.Purges(rec, t.GetDigest()) }
-	state, tag := findLeftover(h, rec.GetRepository(), isPurged)
-	switch state {
-	case LeftoverListed, LeftoverUnlisted:
-		s.State, s.Purge, s.Digest = string(states.Failed), view.PurgeRefused, tag.GetDigest()
-		SetProblem(s, droppedProblem(h.GetGroup(), rec.GetRepository(), tag.GetTag(), tag.GetDigest()))
-	case LeftoverUnreported:
-		s.State, s.Purge = string(states.Waiting), view.PurgeWaits
-		SetReason(s, sentence.New("leftover-unreported",
-			"the site does not get the repository, but has not reported yet whether it still has tags of it"))
-	case NoLeftover:
 	}
 }

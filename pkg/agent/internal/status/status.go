@@ -78,8 +78,6 @@ type Verdict struct {
 	Want, Digest string
 	// Pending is what the site has reported about the ref, unless that is out of date.
 	Pending *treev1.PendingRef
-	// Leftover says whether the site still serves the tag, if the state is Unsubscribed.
-	Leftover Leftover
 
 	record *catalogv1.Record
 	site   *treev1.SiteHealth
@@ -106,7 +104,6 @@ func Of(record *catalogv1.Record, g Group, r Report) Verdict {
 	switch p := v.Pending; {
 	case g.Unsubscribed != None:
 		v.Want, v.Pending, v.Certain = "", nil, true
-		v.Leftover, v.Digest = v.leftover(g.Unsubscribed)
 		return is(states.Unsubscribed, g.Unsubscribed)
 	case h.GetCloned():
 		v.Pending = nil
