@@ -39,6 +39,8 @@ import (
 
 func TestMain(m *testing.M) {
 	deflate.Register()
+	// All tests share one heap profile. At the default rate it grows past 1 MB, and no longer fits into a bug report.
+	runtime.MemProfileRate = 16 << 20
 	os.Exit(ramdisk.Tests{M: m}.Run())
 }
 
