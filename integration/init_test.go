@@ -77,15 +77,7 @@ func (m *machine) agent(args ...string) (end func()) {
 
 // answers returns an error unless a registry without a login answers at an address.
 func answers(registry string) error {
-	resp, err := http.Get("http://" + registry + "/v2/")
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return errors.New(resp.Status)
-	}
-	return nil
+	return answersOK(http.DefaultClient, "http://"+registry+"/v2/")
 }
 
 // TestInit makes a tree of three sites with certificates, roles and signed records from nothing, with the six

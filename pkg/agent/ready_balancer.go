@@ -202,7 +202,8 @@ func (a *Agent) compareOnce(ctx context.Context, missed *missedImages) {
 // has caught up, the furthest one is offered. It stays so, because each change breaks uploads.
 func (a *Agent) hasBetterMember(members []*adminv1.TreeMember, offered bool) bool {
 	isWell := func(m *adminv1.TreeMember) bool {
-		return m.GetSite() != a.Config.Site && canServe(m) && !m.GetCatchingUp() && !m.GetReadOnly()
+		isCurrent := !m.GetCatchingUp() && !m.GetReadOnly()
+		return m.GetSite() != a.Config.Site && canServe(m) && isCurrent
 	}
 	if slices.ContainsFunc(members, isWell) {
 		return true

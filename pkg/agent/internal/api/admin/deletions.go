@@ -71,7 +71,9 @@ func (s *CatalogHandlers) selectDeletions(refs []string, include func(*catalogv1
 	var out []catalog.Ref
 	for d := range snap.AllDeletions() { // those of one ref follow each other
 		ref := catalog.Ref{Repository: d.GetRepository(), Tag: d.GetTag()}
-		if (named[ref] || include(d)) && (len(out) == 0 || out[len(out)-1] != ref) {
+		selected := named[ref] || include(d)
+		listed := len(out) > 0 && out[len(out)-1] == ref
+		if selected && !listed {
 			out = append(out, ref)
 		}
 		delete(named, ref)

@@ -83,10 +83,11 @@ func (s *PublishHandlers) findPush(
 	}
 
 	_, rec := s.Desired.Record(ref)
-	mayMove := catalog.TagDigest(rec) != "" && !promotion.NeverMoved(rec)
-	skipsOffline := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
-	mayBeLost := wantedIsDown && !skipsOffline || mayMove && slices.ContainsFunc(looks, s.hasJustFailed)
-	if !mayBeLost {
+	isMovingTag := catalog.TagDigest(rec) != "" && !promotion.NeverMoved(rec)
+	meansPublished := req.GetGoal().GetSkipOffline() && promotion.NeverMoved(rec)
+	mayBeAtWanted := wantedIsDown && !meansPublished
+	mayBeAtOther := isMovingTag && slices.ContainsFunc(looks, s.hasJustFailed)
+	if !mayBeAtWanted && !mayBeAtOther {
 		return "", nil
 	}
 	if ownErr == nil {

@@ -171,7 +171,7 @@ func (s *PublishHandlers) publishProgress(
 	}
 	notes = append(notes, copies.describeLimit(s.Desired.Shared()), copies.describeOffline())
 	// A newer push that is not published, and registries that can't be read. Those that send no notifications are left
-	// out: whoever publishes knows what was pushed.
+	// out: the caller knows what was pushed.
 	for _, push := range w.GetUnpublished() {
 		notes = append(notes, overview.DescribePush(push).GetText())
 	}
