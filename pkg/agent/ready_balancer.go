@@ -29,9 +29,9 @@ const (
 )
 
 var (
-	errNotCompared = errors.New("the site has no contact with a leader of its group, so its registry may lack new images")
+	errNotCompared = errors.New("the site has no contact with a leader of its group; run fanoutctl doctor --here")
 	errReturning   = errors.New("the registry was away, and is being compared with the catalog")
-	errReadOnly    = errors.New("the registry is read-only")
+	errReadOnly    = errors.New("the registry is read-only; turn that mode off")
 )
 
 // balancerReadiness has the answer to /readyz?for=balancer: whether a load balancer should send clients to this registry
@@ -112,7 +112,7 @@ func (a *Agent) readyForBalancer(w http.ResponseWriter, r *http.Request) {
 // checkForBalancer returns why clients should use another member, or nil.
 func (a *Agent) checkForBalancer(ctx context.Context) error {
 	if a.Registry == nil {
-		return errors.New("the site is a witness, and has no registry")
+		return errors.New("the site is a witness, and has no registry; check the agents of the masters instead")
 	}
 	first := a.balancer.noteAsked()
 	if err := a.Checks.State().Err; err != nil {

@@ -29,6 +29,7 @@ func (p *registryProbe) run(ctx context.Context) {
 	defer cancel()
 	readOnly, err := p.saysReadOnly(ctx)
 	if err != nil {
+		a.Logger.Debug("the registry did not answer a probe", "error", err)
 		a.monitor.Recheck.Set()
 		return
 	}

@@ -120,7 +120,11 @@ func (a *Agent) compareWithMembers(ctx context.Context) (ahead string, known boo
 // of all members.
 func (a *Agent) membersAtLeader(ctx context.Context) []*adminv1.TreeMember {
 	tree, err := a.treeAtLeader(ctx)
-	if err != nil || tree.GetNoRoot() != "" || len(tree.GetGroups()) == 0 {
+	if err != nil {
+		a.Logger.Debug("the leader did not list the members", "error", err)
+		return nil
+	}
+	if tree.GetNoRoot() != "" || len(tree.GetGroups()) == 0 {
 		return nil
 	}
 	return tree.GetGroups()[0].GetMembers()
