@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -56,24 +58,7 @@ live release, or all tags of many repositories. Correct the setting, or allow it
 		Long:    "List each deleted tag with the digest that it has elsewhere, the site, and the time.",
 		Example: "  fanoutctl deletions list\n  fanoutctl deletions list -o json",
 	}
-	allow := a.decideDeletionsCommand("allow", "Delete the tags at every site",
-		`Delete the tags at every site, as with "fanoutctl unpublish". Within holds.duration, "fanoutctl undo"
-restores a tag. --all selects only the deletions that are held, so name the tags that are lost.
-
-With --group, or with --all at an agent below headquarters, allow the changed subscription of that
-group. Only its sites remove tags then.`,
-		func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error) {
-			// An older agent ignores the group, and must not allow the deletions of headquarters instead.
-			r, err := client.Call(ctx, c.AllowDeletions,
-				&adminv1.AllowDeletionsRequest{Refs: refs, All: all && group == "", Group: group})
-			what := "deleted at every site"
-			if r.GetGroup() != "" {
-				what = "will be removed at " + r.GetGroup()
-			}
-			return &view.Settled{Settled: r.GetSettled(), Changed: r.GetChanged(), What: what},
-				cmp.Or(err, knowsGroup(group, r.GetGroup()))
-		})
-	for _, sub := range []*cobra.Command{listCommand, allow} {
+	for _, sub := range []*cobra.Command{listCommand, a.allowDeletionsCommand(&group)} {
 		sub.Flags().StringVar(&group, "group", "", "group whose changed subscription waits")
 		_ = sub.RegisterFlagCompletionFunc("group", a.completeGroups) // the flag exists
 		cmd.AddCommand(sub)
@@ -91,6 +76,34 @@ for example by a restore of its database. "fanoutctl deletions list" marks both.
 	return cmd
 }
 
+// allowDeletionsCommand returns "deletions allow". group is the value of its flag.
+func (a *app) allowDeletionsCommand(group *string) *cobra.Command {
+	allow := a.decideDeletionsCommand("allow", "Delete the tags at every site",
+		`Delete the tags at every site, as with "fanoutctl unpublish". Within holds.duration, "fanoutctl undo"
+restores a tag. --all selects only the deletions that are held, so name the tags that are lost.
+
+With --group, or with --all at an agent below headquarters, allow the changed subscription of that
+group. Only its sites remove tags then.
+
+With --group and names or patterns of repositories, remove the tags that stayed in that group when
+the repositories left its subscription. Tags that were pushed at its sites stay.`,
+		func(ctx context.Context, c *client.Client, refs []string, all bool) (*view.Settled, error) {
+			// An older agent ignores the group, and must not allow the deletions of headquarters instead.
+			r, err := client.Call(ctx, c.AllowDeletions,
+				&adminv1.AllowDeletionsRequest{Refs: refs, All: all && *group == "", Group: *group})
+			what := "deleted at every site"
+			if r.GetGroup() != "" && len(refs) > 0 {
+				what = "removed at " + r.GetGroup()
+			} else if r.GetGroup() != "" {
+				what = "will be removed at " + r.GetGroup()
+			}
+			return &view.Settled{Settled: r.GetSettled(), Changed: r.GetChanged(), What: what},
+				cmp.Or(err, knowsGroup(*group, r.GetGroup()))
+		})
+	allow.Example += "\n  fanoutctl deletions allow --group hq/guangdong 'tools/**'"
+	return allow
+}
+
 // knowsGroup returns an error if an agent has ignored the group of a request.
 func knowsGroup(asked, answered string) error {
 	if asked != "" && answered == "" {
@@ -106,10 +119,14 @@ func (a *app) decideDeletionsCommand(name, short, long string, decide func(conte
 		Example: "  fanoutctl deletions " + name + " team/app:1.4\n  fanoutctl deletions " + name + " --all",
 		Args: func(cmd *cobra.Command, given []string) error {
 			group, _ := cmd.Flags().GetString("group") // only allow has that flag
-			if group != "" && len(given) > 0 {
-				return errors.New("a subscription is allowed as a whole; give no refs with --group")
+			isRef := func(text string) bool { return strings.ContainsAny(text, ":@") }
+			if group != "" && slices.ContainsFunc(given, isRef) {
+				return errors.New("a subscription is allowed as a whole; give no refs with --group, or only repositories")
 			}
-			if group == "" && all == (len(given) > 0) {
+			if group != "" {
+				return nil
+			}
+			if all == (len(given) > 0) {
 				return errors.New("give one or more refs, or --all")
 			}
 			for _, text := range given {
@@ -121,7 +138,12 @@ func (a *app) decideDeletionsCommand(name, short, long string, decide func(conte
 		},
 		RunE: func(cmd *cobra.Command, given []string) error {
 			var refs []string
+			group, _ := cmd.Flags().GetString("group")
 			for _, text := range given {
+				if group != "" { // it names repositories
+					refs = append(refs, text)
+					continue
+				}
 				ref, err := parseRef(text)
 				if err != nil {
 					return err

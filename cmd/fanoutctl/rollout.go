@@ -213,6 +213,7 @@ func (a *app) follow(ctx context.Context, c *client.Client, id string, mode foll
 			}
 		}
 		if mode == awaitRollback || mode == awaitFrozen {
+			a.printFailedGroups(*w.last)
 			return rollbackVerdict(*w.last)
 		}
 		return rolloutVerdict(*w.last)
@@ -278,6 +279,21 @@ func notBack(r view.Rollout, except ...string) (groups []string) {
 		}
 	}
 	return groups
+}
+
+// printFailedGroups says why the first few groups have failed to return. The reasons name the sites.
+func (a *app) printFailedGroups(r view.Rollout) {
+	const most = 10
+	printed := 0
+	for _, w := range r.Waves {
+		for _, g := range w.Groups {
+			failed := g.Attempts > 0 && g.Phase == catalog.GroupFailed
+			if failed && g.Reason != "" && printed < most {
+				fmt.Fprintln(a.stderr, screen.Clean(g.Group+": "+g.Reason))
+				printed++
+			}
+		}
+	}
 }
 
 // rolloutVerdict returns the error for a rollout that has ended, with the exit code.

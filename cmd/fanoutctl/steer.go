@@ -71,8 +71,9 @@ previous ones, too. All other changes, including later releases, wait for the en
 You can also run the command again with --frozen later.
 
 Exit codes with --wait: 0 all groups have returned; 3 some have not, because they are offline, frozen
-or failed; 1 the rollback was refused or aborted; 5 timed out (--timeout). If you add --frozen after
-the rollback has ended, a timeout exits with 3.`},
+or failed, or serve the release by a tag that they no longer follow; 1 the rollback was refused or
+aborted; 5 timed out (--timeout). If you add --frozen after the rollback has ended, a timeout exits
+with 3.`},
 }
 
 func inPhase(phase string, in bool) func(*catalogv1.Rollout) bool {

@@ -34,8 +34,9 @@ On a terminal, the command shows how many sites lose the tag and asks for confir
 With --purge, every site also removes the image itself at once, even during a freeze, and nothing
 can restore it. Use it when a secret has leaked. REF may be deleted already, or be REPOSITORY@DIGEST
 if the tag has moved on. An image stays as long as another tag or a pin of the repository has it:
-the command then names them, and exits with 3. With --wait, it also exits with 3 if a site refuses
-or is too old. It does not wait for the garbage collection of the registries.
+the command then names them, and exits with 3. With --wait, it also exits with 3 if a site refuses,
+is too old, or still has a tag of the image in a repository that it no longer gets. It does not wait
+for the garbage collection of the registries.
 
 Exit codes with --wait: 3 if the tag is deleted at some sites only and the others won't delete it,
 for example because someone changed the tag there and the configuration keeps such changes, or

@@ -43,6 +43,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/expiry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/holds"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/leftovers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/pins"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
@@ -167,6 +168,7 @@ type Agent struct {
 	collection       *holds.Collection
 	countCollection  func(*telemetry.Events, registry.Collection, error)
 	purger           *purge.Purger
+	leftovers        *leftovers.Tracker
 	pins             *pins.Pinner
 	projects         *projects.Watcher
 	harborGuard      *projects.Guard

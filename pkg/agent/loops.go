@@ -65,6 +65,9 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 		loops = append(loops, a.keeper.Work, a.deliverer.Dates.Run, a.missing.Run, a.history.CountExisting,
 			a.publisher.CheckAnnounced, a.pins.PinPushes, a.sharing.Run, a.harborGuard.Run)
 	}
+	if a.Registry != nil && !a.Config.Headquarters() {
+		loops = append(loops, a.leftovers.Run)
+	}
 	if auth := a.embedded.access.Auth; auth != nil && auth.Certificate != nil {
 		loops = append(loops, func(ctx context.Context) { a.embedded.keepRoles(ctx, a.member) })
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/holds"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/leftovers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/projects"
@@ -171,6 +172,10 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 		Config: a.Config, Env: a.env, Node: a.Node, Registry: a.registry, Store: a.Store, Refs: a.refs, Queue: a.queue,
 		Underway: underway.AddDigests, Explainer: a.explainer, Changed: a.report, Events: a.Events, Logger: a.Logger,
 	}
+	a.leftovers = &leftovers.Tracker{
+		Config: a.Config, Desired: a.desired, Refs: a.refs, Registry: a.registry, Repositories: a.Store.Store.Repositories,
+		Watch: a.Node.Watch, Removed: wait.NewNotifier(), Changed: a.report, Events: a.Events, Logger: a.Logger,
+	}
 	a.publisher, err = publish.Open(publish.Deps{
 		Config: a.Config, Env: a.env, Registry: a.registry, Checks: a.Checks, Content: a.content, Store: a.Store, Desired: a.desired,
 		Refs: a.refs, Node: a.member, History: a.history, Deliverer: a.deliverer, Queue: a.queue,
@@ -252,7 +257,8 @@ func (a *Agent) buildReports() error {
 		Refs: a.refs, Checks: a.Checks, Existing: &a.history.Existing, Explainer: a.explainer, Changed: a.report,
 		Sweeper: a.sweeper, Faults: a.faults, Issuer: a.issuer, Purger: a.purger, Throttle: a.throttle,
 		Expiring: report.Expiring{Certificates: certificates, Harbor: a.webhooks.Harbor, NoteRobot: a.harborGuard.NoteOwnRobot},
-		Projects: a.projects.Last, Pull: a.pullState, CatchingUp: a.balancer.catchingUp, Logger: a.Logger,
+		Projects: a.projects.Last, Pull: a.pullState, CatchingUp: a.balancer.catchingUp, Leftovers: a.leftovers.Report,
+		Logger: a.Logger,
 	}
 	measures := &report.Measures{
 		Version: a.Version, Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Refs: a.refs,

@@ -105,7 +105,7 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 			BugReportHandlers: &admin.BugReportHandlers{
 				Base: base, Sites: sites, ActiveConfig: a.activeConfig, Log: a.log, Metrics: a.Metrics, ProfileCPU: a.opts.ProfileCPU,
 			},
-			CatalogHandlers: &admin.CatalogHandlers{Base: base, Desired: a.desired},
+			CatalogHandlers: &admin.CatalogHandlers{Base: base, Desired: a.desired, Leftovers: a.leftovers},
 			EventHandlers:   &admin.EventHandlers{Base: base, Recorder: a.recorder},
 			GroupHandlers:   groups,
 			LinkHandlers:    &admin.LinkHandlers{Base: base, Commands: commands, Traffic: a.links},

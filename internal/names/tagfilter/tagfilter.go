@@ -6,6 +6,8 @@
 package tagfilter
 
 import (
+	"fmt"
+	"hash/fnv"
 	"regexp"
 	"slices"
 	"strings"
@@ -135,4 +137,17 @@ func (e entry) matches(tag string, excludes, short bool) bool {
 
 func matches(p, name string) bool {
 	return pattern.Syntax(p) == nil && doublestar.MatchUnvalidated(p, name)
+}
+
+// Sum returns a hash by which two agents can compare their filters. It is 0 if there is no filter.
+func Sum(f *catalogv1.TagFilter) uint64 {
+	if f == nil {
+		return 0
+	}
+	hash := fnv.New64a()
+	fmt.Fprintf(hash, "%q %q", f.GetInclude(), f.GetExclude())
+	for _, r := range f.GetRules() {
+		fmt.Fprintf(hash, " %q %q %q", r.GetRepositories(), r.GetInclude(), r.GetExclude())
+	}
+	return hash.Sum64()
 }

@@ -52,7 +52,7 @@ var agentLayers = []string{
 	"site/refs site/datadir site/timesync telemetry",
 	"site/local site/space link/budgets api/issuer",
 	"status site/sharing site/projects site/pulls replicate/history replicate/source",
-	"retention/holds",
+	"retention/holds retention/leftovers",
 	"replicate/deliver replicate/publish replicate/audit replicate/deltas retention/purge retention/expiry rollout link/traffic",
 	"replicate/keeper replicate/sweep status/overview",
 	"status/report status/diagnose status/episodes replicate/seed",

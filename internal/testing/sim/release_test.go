@@ -73,9 +73,7 @@ func release(s *sim, r *rand.Rand) action {
 		s.sleep(between(r, 0, pick(r, time.Second, 10*time.Second)))
 		switch end {
 		case backAtTheGate, backMidway, backAfterward:
-			first.expectAll(first.before, s.groups...)
-			s.steer(first.id, "rollback", "rolling-back", "rolled-back")
-			s.awaitPhase(first.id, "rolled-back")
+			first.rollBack()
 		case fixAtTheGate, fixMidway:
 			fix := s.startRelease(r, services[:1], canary, &adminv1.StartRolloutRequest{Plan: plan, Supersede: true, Others: "finish"})
 			fix.approve()
@@ -146,6 +144,13 @@ func (p promotion) expectAll(digests map[*ref]string, groups ...*group) {
 func (p promotion) approve() {
 	p.expectAll(p.after, p.groups...)
 	p.steer(p.id, "approve", "running", "staging", "paused", "succeeded")
+}
+
+func (p promotion) rollBack() {
+	p.expectAll(p.before, p.groups...)
+	p.steer(p.id, "rollback", "rolling-back", "rolled-back")
+	p.awaitPhase(p.id, "rolled-back")
+	p.checkRolledBack()
 }
 
 // freeze freezes a group, and then pushes a tag, which must wait there. The freeze runs out, or is thawed.

@@ -276,14 +276,19 @@ func purge(s *sim, r *rand.Rand) action {
 		img := s.newImage(r, f, layerSize(r))
 		s.pushOrPublish(r, f, img)
 		s.sleep(after)
-		s.expect(f, "", s.groups...)
-		s.locked(func() { img.purged = true })
-		s.until("purge "+f.name, func() error {
-			_, err := ask(s.hq(), (*process).Purge, &adminv1.PurgeRequest{Ref: f.name})
-			return err
-		})
-		s.settle(f)
+		s.purge(f, img)
+		s.background.Go(func() { s.watchPurge(f, img) })
 	})
+}
+
+func (s *sim) purge(f *ref, img *image) {
+	s.expect(f, "", s.groups...)
+	s.locked(func() { img.purged = true })
+	s.until("purge "+f.name, func() error {
+		_, err := ask(s.hq(), (*process).Purge, &adminv1.PurgeRequest{Ref: f.name})
+		return err
+	})
+	s.settle(f)
 }
 
 // checkPurged returns an error if the registry still has the manifest of a purged image. s.mu is held.

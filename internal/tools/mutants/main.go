@@ -60,6 +60,20 @@ var mutants = []mutant{
 		says: "without a login with 200",
 	},
 	{
+		guarantee: "a purge names the sites that keep the image: ignore those that no longer subscribe",
+		file:      "pkg/agent/internal/status/purge.go",
+		old:       "		v.addUnreachedPurge(s)\n",
+		broken:    "",
+		sim:       "TestDroppedRepository", simSays: "explained: the purge",
+	},
+	{
+		guarantee: "a rollback names the sites that keep the release: ignore those that no longer subscribe",
+		file:      "pkg/agent/internal/rollout/leftovers.go",
+		old:       "if !watched && v.State != states.Unsubscribed {",
+		broken:    "if !watched {",
+		sim:       "TestDroppedRepository", simSays: "explained: the rollback",
+	},
+	{
 		guarantee: "a site knows what it did itself: forget the base",
 		file:      "pkg/agent/internal/site/refs/stored.go",
 		old:       "	if err := t.put(catalog.RefOf(wanted), st); err != nil {\n",

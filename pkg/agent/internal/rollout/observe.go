@@ -166,7 +166,11 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 	}
 	sites, onlyWatched := o.takingPart(r, health)
 	if onlyWatched {
-		return o.watched(r, g)
+		out = o.watched(r, g)
+		if out.GetState() == catalog.ObservedDelivered { // of the tags that the group wants
+			o.addWatchers(out, r, g, nil)
+		}
+		return out
 	}
 	unreleased := isUnreleased(g)
 	unreachable := ""
@@ -188,28 +192,12 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 				note(o.signature(r, g, h, ref))
 			}
 		}
-		shows, wants := true, false
-		for _, it := range r.GetItems() {
-			if it.GetSupersededBy() != "" { // another rollout moves it
-				if o.keeps(h, r, it) {
-					shows = false
-					note(catalog.ObservedStaged, "")
-				}
-				continue
-			}
-			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-			if o.watches(h, ref) {
-				shows = shows && o.verdict(h, ref).Shows()
-				continue
-			}
-			state, reason := o.confirmed(r, g, h, ref)
-			shows, wants = shows && state == catalog.ObservedDelivered, wants || o.fabric.Wants(g.GetGroup(), ref)
-			note(state, reason)
-		}
-		if shows && wants && !unreleased && g.GetAttempts() > 0 {
+		shows := o.items(r, g, h, note)
+		if shows && !unreleased && g.GetAttempts() > 0 {
 			out.Sites = append(out.Sites, h.GetSite())
 		}
 	}
+	o.addWatchers(out, r, g, sites)
 	slices.Sort(out.Sites)
 	if g.GetPhase() == catalog.GroupStaged && out.GetState() == catalog.ObservedPending {
 		// The records change whenever another group gets the release, and need no other content here.
@@ -222,6 +210,37 @@ func (o *observer) group(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) *catal
 		out.State = catalog.ObservedStaged
 	}
 	return out
+}
+
+// items notes the state of each item of a rollout at a site. It reports whether the site wants some, and shows all as it
+// should.
+func (o *observer) items(
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, note func(state, reason string),
+) bool {
+	shows, wants := true, false
+	for _, it := range r.GetItems() {
+		if state, reason := o.outOfReach(r, g, h, it); state != "" {
+			shows = false
+			note(state, reason)
+			continue
+		}
+		if it.GetSupersededBy() != "" { // another rollout moves it
+			if o.keeps(h, r, it) {
+				shows = false
+				note(catalog.ObservedStaged, "")
+			}
+			continue
+		}
+		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+		if o.watches(h, ref) {
+			shows = shows && o.verdict(h, ref).Shows()
+			continue
+		}
+		state, reason := o.confirmed(r, g, h, ref)
+		shows, wants = shows && state == catalog.ObservedDelivered, wants || o.fabric.Wants(g.GetGroup(), ref)
+		note(state, reason)
+	}
+	return shows && wants
 }
 
 // whyUnknown returns why the sites of a group can't be judged, or "". A group without sites would count as delivered.
@@ -279,7 +298,8 @@ func (o *observer) isBack(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool 
 	for _, h := range o.sites[g.GetGroup()] {
 		for _, it := range r.GetItems() {
 			ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-			if o.keeps(h, r, it) {
+			unreached, _ := o.outOfReach(r, g, h, it)
+			if unreached != "" || o.keeps(h, r, it) {
 				return false
 			}
 			v := o.verdict(h, ref)

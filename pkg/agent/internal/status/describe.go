@@ -67,6 +67,9 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 			"so subscribe.keep may still leave this tag out"))
 	case NotSubscribed, NotKept, Listed, Unread:
 	}
+	if t := v.LeftoverProblem(); t != nil {
+		SetProblem(s, t)
+	}
 	return s
 }
 

@@ -65,6 +65,7 @@ func (f Fabric) alone(r Report, record *catalogv1.Record) Verdict {
 		OtherHistory: f.OtherHistory(health),
 		KeptSince:    func(revision uint64) bool { return f.Desired.KeptSince(path, record, revision) },
 	}
+	g.Stored, _ = f.Desired.Catalog().Group(path) // snap may be older than the subscription that was just read
 	if stored, known := snap.Group(path); known && keepsLess(health, stored) {
 		g.KeptSince = func(uint64) bool { return catalog.Tombstone(record) || catalog.IsPin(record) }
 	}

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/states"
@@ -17,8 +16,13 @@ import (
 
 // AddPurge replaces the state of a tag at a site by that of its purge. A site counts as purged only if it says so: an
 // older agent also reports that it has deleted the tag.
-func AddPurge(s *adminv1.SiteRef, h *treev1.SiteHealth, rec *catalogv1.Record) {
-	if !catalog.IsPurge(rec) || states.Of(s).Is(states.Unsubscribed, states.Unknown) {
+func (v Verdict) AddPurge(s *adminv1.SiteRef) {
+	h, rec := v.site, v.record
+	if !catalog.IsPurge(rec) || states.Of(s) == states.Unknown {
+		return
+	}
+	if states.Of(s) == states.Unsubscribed {
+		v.addUnreachedPurge(s)
 		return
 	}
 	report, revision, deleted := h.GetPurges(), rec.GetRevision(), states.Of(s) == states.Delivered
@@ -53,5 +57,22 @@ func AddPurge(s *adminv1.SiteRef, h *treev1.SiteHealth, rec *catalogv1.Record) {
 			sentence.New("purge-waits", "the tag is deleted, and the image is not removed yet"), nil)
 	default:
 		s.Purge = view.PurgeWaits
+	}
+}
+
+// addUnreachedPurge is AddPurge for a site that gets no records of the repository. It counts only if it may still serve
+// a purged image by a tag.
+func (v Verdict) addUnreachedPurge(s *adminv1.SiteRef) {
+	if v.Leftover == LeftoverUnreported {
+		s.State, s.Purge = string(states.Waiting), view.PurgeWaits
+		SetReason(s, sentence.New("leftover-unreported",
+			"the site does not get the repository, but has not reported yet whether it still has tags of it"))
+		return
+	}
+	isPurged := func(t *treev1.LeftoverTag) bool { return catalog.Purges(v.record, t.GetDigest()) }
+	state, tag := searchLeftovers(v.site.GetLeftovers(), v.record.GetRepository(), isPurged)
+	if state != NoLeftover {
+		s.State, s.Purge, s.Digest = string(states.Failed), view.PurgeRefused, tag.GetDigest()
+		SetProblem(s, droppedProblem(v.site.GetGroup(), v.record, tag.GetTag(), tag.GetDigest()))
 	}
 }

@@ -23,6 +23,8 @@ const maxListed = 200
 type Group struct {
 	// Unsubscribed is why the group does not want the record: NotSubscribed, NotSelected or NotKept. Else it is None.
 	Unsubscribed Cause
+	// Stored is the group as the reader's catalog has it. It is nil for the reader's own group.
+	Stored *catalogv1.Group
 	// Receiving means that the group has just subscribed to the repository, and still receives its records.
 	Receiving bool
 	// OtherHistory means that the group's revisions stand for other changes than the reader's.
@@ -78,6 +80,8 @@ type Verdict struct {
 	Want, Digest string
 	// Pending is what the site has reported about the ref, unless that is out of date.
 	Pending *treev1.PendingRef
+	// Leftover says whether the site still serves the tag, if the state is Unsubscribed.
+	Leftover Leftover
 
 	record *catalogv1.Record
 	site   *treev1.SiteHealth
@@ -104,6 +108,7 @@ func Of(record *catalogv1.Record, g Group, r Report) Verdict {
 	switch p := v.Pending; {
 	case g.Unsubscribed != None:
 		v.Want, v.Pending, v.Certain = "", nil, true
+		v.Leftover, v.Digest = v.leftover(g)
 		return is(states.Unsubscribed, g.Unsubscribed)
 	case h.GetCloned():
 		v.Pending = nil

@@ -34,7 +34,8 @@ func (t *Table) GroupsBelow(group string) []*catalogv1.Group {
 	return out
 }
 
-// Shape returns a number that changes whenever the result of GroupsBelow does. A push does not change it.
+// Shape returns a number that changes whenever the result of GroupsBelow does, or the leftovers of a site. A push
+// does not change it.
 func (t *Table) Shape() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -48,6 +49,15 @@ func sameShape(e *entry, g *treev1.GroupHealth) bool {
 	return was != nil && maps.Equal(was.Labels, g.Labels) && was.Keep == g.Keep && was.Lost == g.Lost &&
 		proto.Equal(was.Demand, g.Demand) && proto.Equal(was.KeepRule, g.KeepRule) && proto.Equal(was.Own, g.Own) &&
 		slices.EqualFunc(was.Sites, g.Sites, func(a, b *catalogv1.GroupSite) bool { return proto.Equal(a, b) })
+}
+
+// sameLeftovers reports whether a site's report and its entry agree on whether it has leftovers, and on the
+// subscription for which that is known.
+func sameLeftovers(e *entry, h *treev1.SiteHealth) bool {
+	last, _ := e.msg.(*treev1.SiteHealth)
+	was, now := last.GetLeftovers(), h.GetLeftovers()
+	return len(was.GetTags()) == len(now.GetTags()) && was.GetFilterSum() == now.GetFilterSum() &&
+		proto.Equal(was.GetFollowed(), now.GetFollowed())
 }
 
 // OfGroup returns the health of a group as far as the catalog has it. It has no state.

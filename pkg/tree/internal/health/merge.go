@@ -428,4 +428,19 @@ func dropInvalidLists(h *treev1.SiteHealth) {
 	if len(h.GetSharesRegistryWith()) > maxNames || !message.ValidText(h.GetSharesRegistryWith()...) {
 		h.SharesRegistryWith = nil
 	}
+	if !validLeftovers(h.GetLeftovers()) {
+		h.Leftovers = &treev1.Leftovers{} // it says that nothing is known, while nil would say that nothing is left
+	}
+}
+
+// maxLeftovers bounds the leftovers of one site, in bytes.
+const maxLeftovers = 64 << 10
+
+func validLeftovers(l *treev1.Leftovers) bool {
+	for _, t := range l.GetTags() {
+		if !message.ValidText(t.GetRepository(), t.GetTag(), t.GetDigest()) {
+			return false
+		}
+	}
+	return proto.Size(l) <= maxLeftovers && catalog.ValidateScope(l.GetFollowed()) == nil
 }

@@ -163,6 +163,9 @@ func (t *Table) set(e *entry, msg proto.Message, via *Source) bool {
 	if g, ok := msg.(*treev1.GroupHealth); ok && (e.via != via || !sameShape(e, g)) {
 		t.shape++
 	}
+	if h, ok := msg.(*treev1.SiteHealth); ok && !sameLeftovers(e, h) {
+		t.shape++
+	}
 	t.setSource(e, via)
 	if !e.gone && e.seq != 0 && proto.Equal(e.msg, msg) {
 		return false

@@ -6343,13 +6343,16 @@ func (x *DeletionInfo) GetLost() bool {
 // AllowDeletionsRequest names the deletions to approve.
 type AllowDeletionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// refs have the form REPOSITORY:TAG.
+	// refs have the form REPOSITORY:TAG. With group, they are patterns of repositories that the group no longer gets,
+	// and its sites remove the tags that they have delivered there.
 	Refs []string `protobuf:"bytes,1,rep,name=refs,proto3" json:"refs,omitempty"`
 	// all selects every deletion that waits for approval, so refs is not needed.
 	All bool `protobuf:"varint,2,opt,name=all,proto3" json:"all,omitempty"`
 	// group is a group below headquarters whose waiting subscription is approved. Older agents ignore it, so do not set
 	// all with it.
-	Group         string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	Group string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	// here lets only this agent remove tags. The root of group sets it when it asks its members.
+	Here          bool `protobuf:"varint,4,opt,name=here,proto3" json:"here,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6403,6 +6406,13 @@ func (x *AllowDeletionsRequest) GetGroup() string {
 		return x.Group
 	}
 	return ""
+}
+
+func (x *AllowDeletionsRequest) GetHere() bool {
+	if x != nil {
+		return x.Here
+	}
+	return false
 }
 
 // AllowDeletionsResponse counts the refs.
@@ -14568,11 +14578,12 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04site\x18\x03 \x01(\tR\x04site\x125\n" +
 	"\bnoted_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\anotedAt\x12\x14\n" +
 	"\x05state\x18\x05 \x01(\tR\x05state\x12\x12\n" +
-	"\x04lost\x18\x06 \x01(\bR\x04lost\"S\n" +
+	"\x04lost\x18\x06 \x01(\bR\x04lost\"g\n" +
 	"\x15AllowDeletionsRequest\x12\x12\n" +
 	"\x04refs\x18\x01 \x03(\tR\x04refs\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x14\n" +
-	"\x05group\x18\x03 \x01(\tR\x05group\"b\n" +
+	"\x05group\x18\x03 \x01(\tR\x05group\x12\x12\n" +
+	"\x04here\x18\x04 \x01(\bR\x04here\"b\n" +
 	"\x16AllowDeletionsResponse\x12\x18\n" +
 	"\asettled\x18\x01 \x01(\rR\asettled\x12\x18\n" +
 	"\achanged\x18\x02 \x01(\rR\achanged\x12\x14\n" +

@@ -2101,9 +2101,12 @@ type Group struct {
 	// unknown data, and writes the same bytes.
 	KeepRule *KeepRule `protobuf:"bytes,6,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
 	// own are the values that the group's configuration sets. Absent: the group is too old to obey GroupConfigs.
-	Own           *GroupValues `protobuf:"bytes,7,opt,name=own,proto3" json:"own,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Own *GroupValues `protobuf:"bytes,7,opt,name=own,proto3" json:"own,omitempty"`
+	// may_have_leftovers means that a site of the group has reported tags that the group no longer wants, or has not
+	// reported since the group began to want less. An older agent keeps it as unknown data.
+	MayHaveLeftovers bool `protobuf:"varint,8,opt,name=may_have_leftovers,json=mayHaveLeftovers,proto3" json:"may_have_leftovers,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Group) Reset() {
@@ -2183,6 +2186,13 @@ func (x *Group) GetOwn() *GroupValues {
 		return x.Own
 	}
 	return nil
+}
+
+func (x *Group) GetMayHaveLeftovers() bool {
+	if x != nil {
+		return x.MayHaveLeftovers
+	}
+	return false
 }
 
 // GroupSite is a site of a group.
@@ -9695,7 +9705,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\adigests\x18\x1e \x03(\tR\adigests\"C\n" +
 	"\rDriftSettings\x12\x18\n" +
 	"\achanged\x18\x01 \x01(\tR\achanged\x12\x18\n" +
-	"\adeleted\x18\x02 \x01(\tR\adeleted\"\xfa\x02\n" +
+	"\adeleted\x18\x02 \x01(\tR\adeleted\"\xa8\x03\n" +
 	"\x05Group\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12<\n" +
 	"\x06labels\x18\x02 \x03(\v2$.fanout.catalog.v1.Group.LabelsEntryR\x06labels\x120\n" +
@@ -9703,7 +9713,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05sites\x18\x04 \x03(\v2\x1c.fanout.catalog.v1.GroupSiteR\x05sites\x12\x12\n" +
 	"\x04keep\x18\x05 \x01(\rR\x04keep\x128\n" +
 	"\tkeep_rule\x18\x06 \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x120\n" +
-	"\x03own\x18\a \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x1a9\n" +
+	"\x03own\x18\a \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x12,\n" +
+	"\x12may_have_leftovers\x18\b \x01(\bR\x10mayHaveLeftovers\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"i\n" +

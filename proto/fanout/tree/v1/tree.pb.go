@@ -2661,7 +2661,10 @@ type SiteHealth struct {
 	ReadOnlySince *timestamppb.Timestamp `protobuf:"bytes,190,opt,name=read_only_since,json=readOnlySince,proto3" json:"read_only_since,omitempty"`
 	// catching_up means that the site was away, and may still lack images that were published meanwhile. It is set
 	// only while a load balancer asks the site.
-	CatchingUp    bool `protobuf:"varint,191,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
+	CatchingUp bool `protobuf:"varint,191,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
+	// leftovers are the tags that the site has delivered, and no longer updates. Absent: the site belongs to
+	// headquarters, has no registry, or has an older agent.
+	Leftovers     *Leftovers `protobuf:"bytes,200,opt,name=leftovers,proto3" json:"leftovers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3116,6 +3119,161 @@ func (x *SiteHealth) GetCatchingUp() bool {
 	return false
 }
 
+func (x *SiteHealth) GetLeftovers() *Leftovers {
+	if x != nil {
+		return x.Leftovers
+	}
+	return nil
+}
+
+// Leftovers are tags that a site still serves, although its group no longer wants them. They are all tags of the
+// repositories that have left its demand, those that subscribe.tags leaves out, and the outdated ones that
+// subscribe.keep leaves out.
+type Leftovers struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// tags is a limited number of them.
+	Tags []*LeftoverTag `protobuf:"bytes,1,rep,name=tags,proto3" json:"tags,omitempty"`
+	// unlisted are the repositories that have more of them. A name that ends with ** is a prefix.
+	Unlisted []string `protobuf:"bytes,2,rep,name=unlisted,proto3" json:"unlisted,omitempty"`
+	// followed is the demand for which the site has made the list. Absent: it may follow any repository.
+	Followed *v1.Scope `protobuf:"bytes,3,opt,name=followed,proto3" json:"followed,omitempty"`
+	// revision is how far the site has looked for tags that subscribe.keep leaves out.
+	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// filter_sum is the hash of the subscribe.tags for which the site has made the list; 0: there is none.
+	FilterSum     uint64 `protobuf:"fixed64,5,opt,name=filter_sum,json=filterSum,proto3" json:"filter_sum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Leftovers) Reset() {
+	*x = Leftovers{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Leftovers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Leftovers) ProtoMessage() {}
+
+func (x *Leftovers) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Leftovers.ProtoReflect.Descriptor instead.
+func (*Leftovers) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *Leftovers) GetTags() []*LeftoverTag {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *Leftovers) GetUnlisted() []string {
+	if x != nil {
+		return x.Unlisted
+	}
+	return nil
+}
+
+func (x *Leftovers) GetFollowed() *v1.Scope {
+	if x != nil {
+		return x.Followed
+	}
+	return nil
+}
+
+func (x *Leftovers) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Leftovers) GetFilterSum() uint64 {
+	if x != nil {
+		return x.FilterSum
+	}
+	return 0
+}
+
+// LeftoverTag is one of Leftovers.
+type LeftoverTag struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// repository is its name in the catalog.
+	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
+	// tag is the name of the tag.
+	Tag string `protobuf:"bytes,2,opt,name=tag,proto3" json:"tag,omitempty"`
+	// digest is what the tag shows.
+	Digest        string `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeftoverTag) Reset() {
+	*x = LeftoverTag{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeftoverTag) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeftoverTag) ProtoMessage() {}
+
+func (x *LeftoverTag) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeftoverTag.ProtoReflect.Descriptor instead.
+func (*LeftoverTag) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *LeftoverTag) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *LeftoverTag) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
+func (x *LeftoverTag) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
 // PullState describes the rules and the pull accounts that a site has.
 type PullState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3136,7 +3294,7 @@ type PullState struct {
 
 func (x *PullState) Reset() {
 	*x = PullState{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3148,7 +3306,7 @@ func (x *PullState) String() string {
 func (*PullState) ProtoMessage() {}
 
 func (x *PullState) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3161,7 +3319,7 @@ func (x *PullState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullState.ProtoReflect.Descriptor instead.
 func (*PullState) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PullState) GetPrivate() bool {
@@ -3212,7 +3370,7 @@ type HarborProjects struct {
 
 func (x *HarborProjects) Reset() {
 	*x = HarborProjects{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3224,7 +3382,7 @@ func (x *HarborProjects) String() string {
 func (*HarborProjects) ProtoMessage() {}
 
 func (x *HarborProjects) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3237,7 +3395,7 @@ func (x *HarborProjects) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HarborProjects.ProtoReflect.Descriptor instead.
 func (*HarborProjects) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HarborProjects) GetPublic() []string {
@@ -3268,7 +3426,7 @@ type AuthorityKeys struct {
 
 func (x *AuthorityKeys) Reset() {
 	*x = AuthorityKeys{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3280,7 +3438,7 @@ func (x *AuthorityKeys) String() string {
 func (*AuthorityKeys) ProtoMessage() {}
 
 func (x *AuthorityKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3293,7 +3451,7 @@ func (x *AuthorityKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthorityKeys.ProtoReflect.Descriptor instead.
 func (*AuthorityKeys) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *AuthorityKeys) GetIssuers() []uint32 {
@@ -3325,7 +3483,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3337,7 +3495,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3350,7 +3508,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Expiry) GetKind() string {
@@ -3390,7 +3548,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3402,7 +3560,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3415,7 +3573,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Deferred) GetLast() uint64 {
@@ -3454,7 +3612,7 @@ type PurgeReport struct {
 
 func (x *PurgeReport) Reset() {
 	*x = PurgeReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3466,7 +3624,7 @@ func (x *PurgeReport) String() string {
 func (*PurgeReport) ProtoMessage() {}
 
 func (x *PurgeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3479,7 +3637,7 @@ func (x *PurgeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeReport.ProtoReflect.Descriptor instead.
 func (*PurgeReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PurgeReport) GetRevision() uint64 {
@@ -3518,7 +3676,7 @@ type OpenPurge struct {
 
 func (x *OpenPurge) Reset() {
 	*x = OpenPurge{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3530,7 +3688,7 @@ func (x *OpenPurge) String() string {
 func (*OpenPurge) ProtoMessage() {}
 
 func (x *OpenPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3543,7 +3701,7 @@ func (x *OpenPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenPurge.ProtoReflect.Descriptor instead.
 func (*OpenPurge) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *OpenPurge) GetRevision() uint64 {
@@ -3581,7 +3739,7 @@ type Shadow struct {
 
 func (x *Shadow) Reset() {
 	*x = Shadow{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3593,7 +3751,7 @@ func (x *Shadow) String() string {
 func (*Shadow) ProtoMessage() {}
 
 func (x *Shadow) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3606,7 +3764,7 @@ func (x *Shadow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shadow.ProtoReflect.Descriptor instead.
 func (*Shadow) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Shadow) GetTakenOver() []string {
@@ -3636,7 +3794,7 @@ type RegistryName struct {
 
 func (x *RegistryName) Reset() {
 	*x = RegistryName{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3648,7 +3806,7 @@ func (x *RegistryName) String() string {
 func (*RegistryName) ProtoMessage() {}
 
 func (x *RegistryName) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3661,7 +3819,7 @@ func (x *RegistryName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryName.ProtoReflect.Descriptor instead.
 func (*RegistryName) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RegistryName) GetMatch() string {
@@ -3693,7 +3851,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3705,7 +3863,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3718,7 +3876,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Disk) GetFree() int64 {
@@ -3808,7 +3966,7 @@ type PendingRef struct {
 
 func (x *PendingRef) Reset() {
 	*x = PendingRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3820,7 +3978,7 @@ func (x *PendingRef) String() string {
 func (*PendingRef) ProtoMessage() {}
 
 func (x *PendingRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3833,7 +3991,7 @@ func (x *PendingRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRef.ProtoReflect.Descriptor instead.
 func (*PendingRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PendingRef) GetSite() string {
@@ -4018,7 +4176,7 @@ type PendingRuns struct {
 
 func (x *PendingRuns) Reset() {
 	*x = PendingRuns{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4030,7 +4188,7 @@ func (x *PendingRuns) String() string {
 func (*PendingRuns) ProtoMessage() {}
 
 func (x *PendingRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4043,7 +4201,7 @@ func (x *PendingRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRuns.ProtoReflect.Descriptor instead.
 func (*PendingRuns) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PendingRuns) GetRuns() []uint32 {
@@ -4147,7 +4305,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4159,7 +4317,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4172,7 +4330,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Trouble) GetCause() string {
@@ -4283,7 +4441,7 @@ type Sentence struct {
 
 func (x *Sentence) Reset() {
 	*x = Sentence{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4295,7 +4453,7 @@ func (x *Sentence) String() string {
 func (*Sentence) ProtoMessage() {}
 
 func (x *Sentence) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4308,7 +4466,7 @@ func (x *Sentence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sentence.ProtoReflect.Descriptor instead.
 func (*Sentence) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Sentence) GetId() string {
@@ -4355,7 +4513,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4367,7 +4525,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4380,7 +4538,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -4447,7 +4605,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4459,7 +4617,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4472,7 +4630,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -4512,7 +4670,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4524,7 +4682,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4537,7 +4695,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -4578,7 +4736,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4590,7 +4748,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4603,7 +4761,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Checksums) GetId() string {
@@ -4645,7 +4803,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4657,7 +4815,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4670,7 +4828,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -4720,7 +4878,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4732,7 +4890,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4745,7 +4903,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -4861,7 +5019,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4873,7 +5031,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4886,7 +5044,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -4921,7 +5079,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4933,7 +5091,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4946,7 +5104,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -4974,7 +5132,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4986,7 +5144,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4999,7 +5157,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -5039,7 +5197,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5051,7 +5209,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5064,7 +5222,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
 }
 
 // IdentifyResponse identifies an agent.
@@ -5102,7 +5260,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5114,7 +5272,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5127,7 +5285,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -5243,7 +5401,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5255,7 +5413,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5268,7 +5426,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -5377,7 +5535,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5389,7 +5547,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5402,7 +5560,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{57}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -5428,7 +5586,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5440,7 +5598,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5453,7 +5611,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{58}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -5488,7 +5646,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5500,7 +5658,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5513,7 +5671,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{59}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -5540,7 +5698,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5552,7 +5710,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5565,7 +5723,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{60}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -5784,7 +5942,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x03own\x182 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x84\x15\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbe\x15\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -5851,7 +6009,21 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x04pull\x18\xac\x01 \x01(\v2\x19.fanout.tree.v1.PullStateR\x04pull\x12C\n" +
 	"\x0fread_only_since\x18\xbe\x01 \x01(\v2\x1a.google.protobuf.TimestampR\rreadOnlySince\x12 \n" +
 	"\vcatching_up\x18\xbf\x01 \x01(\bR\n" +
-	"catchingUp\"\xa4\x01\n" +
+	"catchingUp\x128\n" +
+	"\tleftovers\x18\xc8\x01 \x01(\v2\x19.fanout.tree.v1.LeftoversR\tleftovers\"\xc9\x01\n" +
+	"\tLeftovers\x12/\n" +
+	"\x04tags\x18\x01 \x03(\v2\x1b.fanout.tree.v1.LeftoverTagR\x04tags\x12\x1a\n" +
+	"\bunlisted\x18\x02 \x03(\tR\bunlisted\x124\n" +
+	"\bfollowed\x18\x03 \x01(\v2\x18.fanout.catalog.v1.ScopeR\bfollowed\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x1d\n" +
+	"\n" +
+	"filter_sum\x18\x05 \x01(\x06R\tfilterSum\"W\n" +
+	"\vLeftoverTag\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x01 \x01(\tR\n" +
+	"repository\x12\x10\n" +
+	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x16\n" +
+	"\x06digest\x18\x03 \x01(\tR\x06digest\"\xa4\x01\n" +
 	"\tPullState\x12\x18\n" +
 	"\aprivate\x18\x01 \x01(\bR\aprivate\x12\x14\n" +
 	"\x05login\x18\x02 \x03(\tR\x05login\x12\x1a\n" +
@@ -6081,7 +6253,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*ReportDownRequest)(nil),     // 0: fanout.tree.v1.ReportDownRequest
 	(*ReportDownResponse)(nil),    // 1: fanout.tree.v1.ReportDownResponse
@@ -6114,212 +6286,217 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*HealthUpdate)(nil),          // 28: fanout.tree.v1.HealthUpdate
 	(*GroupHealth)(nil),           // 29: fanout.tree.v1.GroupHealth
 	(*SiteHealth)(nil),            // 30: fanout.tree.v1.SiteHealth
-	(*PullState)(nil),             // 31: fanout.tree.v1.PullState
-	(*HarborProjects)(nil),        // 32: fanout.tree.v1.HarborProjects
-	(*AuthorityKeys)(nil),         // 33: fanout.tree.v1.AuthorityKeys
-	(*Expiry)(nil),                // 34: fanout.tree.v1.Expiry
-	(*Deferred)(nil),              // 35: fanout.tree.v1.Deferred
-	(*PurgeReport)(nil),           // 36: fanout.tree.v1.PurgeReport
-	(*OpenPurge)(nil),             // 37: fanout.tree.v1.OpenPurge
-	(*Shadow)(nil),                // 38: fanout.tree.v1.Shadow
-	(*RegistryName)(nil),          // 39: fanout.tree.v1.RegistryName
-	(*Disk)(nil),                  // 40: fanout.tree.v1.Disk
-	(*PendingRef)(nil),            // 41: fanout.tree.v1.PendingRef
-	(*PendingRuns)(nil),           // 42: fanout.tree.v1.PendingRuns
-	(*Trouble)(nil),               // 43: fanout.tree.v1.Trouble
-	(*Sentence)(nil),              // 44: fanout.tree.v1.Sentence
-	(*BlobProgress)(nil),          // 45: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 46: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 47: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 48: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 49: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 50: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 51: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 52: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 53: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 54: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 55: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 56: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 57: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 58: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 59: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 60: fanout.tree.v1.RaftReply
-	nil,                           // 61: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 62: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 63: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 64: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 65: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 66: fanout.catalog.v1.Record
-	(*v1.Access)(nil),             // 67: fanout.catalog.v1.Access
-	(*v1.Position)(nil),           // 68: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 69: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 70: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 71: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 72: fanout.catalog.v1.Partial
-	(*v1.Ancestor)(nil),           // 73: fanout.catalog.v1.Ancestor
-	(*v1.Freeze)(nil),             // 74: fanout.catalog.v1.Freeze
-	(*v11.Manifest)(nil),          // 75: fanout.transfer.v1.Manifest
-	(*v1.FrozenTag)(nil),          // 76: fanout.catalog.v1.FrozenTag
-	(*timestamppb.Timestamp)(nil), // 77: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 78: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 79: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 80: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 81: fanout.catalog.v1.RateOverride
-	(*v1.GroupValues)(nil),        // 82: fanout.catalog.v1.GroupValues
-	(v11.DeltaStep)(0),            // 83: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 84: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 85: fanout.catalog.v1.Change
+	(*Leftovers)(nil),             // 31: fanout.tree.v1.Leftovers
+	(*LeftoverTag)(nil),           // 32: fanout.tree.v1.LeftoverTag
+	(*PullState)(nil),             // 33: fanout.tree.v1.PullState
+	(*HarborProjects)(nil),        // 34: fanout.tree.v1.HarborProjects
+	(*AuthorityKeys)(nil),         // 35: fanout.tree.v1.AuthorityKeys
+	(*Expiry)(nil),                // 36: fanout.tree.v1.Expiry
+	(*Deferred)(nil),              // 37: fanout.tree.v1.Deferred
+	(*PurgeReport)(nil),           // 38: fanout.tree.v1.PurgeReport
+	(*OpenPurge)(nil),             // 39: fanout.tree.v1.OpenPurge
+	(*Shadow)(nil),                // 40: fanout.tree.v1.Shadow
+	(*RegistryName)(nil),          // 41: fanout.tree.v1.RegistryName
+	(*Disk)(nil),                  // 42: fanout.tree.v1.Disk
+	(*PendingRef)(nil),            // 43: fanout.tree.v1.PendingRef
+	(*PendingRuns)(nil),           // 44: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 45: fanout.tree.v1.Trouble
+	(*Sentence)(nil),              // 46: fanout.tree.v1.Sentence
+	(*BlobProgress)(nil),          // 47: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 48: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 49: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 50: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 51: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 52: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 53: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 54: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 55: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 56: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 57: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 58: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 59: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 60: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 61: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 62: fanout.tree.v1.RaftReply
+	nil,                           // 63: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 64: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 65: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 66: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 67: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 68: fanout.catalog.v1.Record
+	(*v1.Access)(nil),             // 69: fanout.catalog.v1.Access
+	(*v1.Position)(nil),           // 70: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 71: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 72: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 73: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 74: fanout.catalog.v1.Partial
+	(*v1.Ancestor)(nil),           // 75: fanout.catalog.v1.Ancestor
+	(*v1.Freeze)(nil),             // 76: fanout.catalog.v1.Freeze
+	(*v11.Manifest)(nil),          // 77: fanout.transfer.v1.Manifest
+	(*v1.FrozenTag)(nil),          // 78: fanout.catalog.v1.FrozenTag
+	(*timestamppb.Timestamp)(nil), // 79: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 80: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 81: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 82: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 83: fanout.catalog.v1.RateOverride
+	(*v1.GroupValues)(nil),        // 84: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 85: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 86: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 87: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	43,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
-	66,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	66,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	67,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
-	66,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
+	45,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
+	68,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	68,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	69,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
+	68,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
 	12,  // 5: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
 	15,  // 6: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
 	16,  // 7: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
 	28,  // 8: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	68,  // 9: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	69,  // 10: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	61,  // 11: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	70,  // 12: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	71,  // 13: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	72,  // 14: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	68,  // 15: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	70,  // 9: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	71,  // 10: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	63,  // 11: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	72,  // 12: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	73,  // 13: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	74,  // 14: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	70,  // 15: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
 	18,  // 16: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
 	19,  // 17: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
 	23,  // 18: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
 	24,  // 19: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
 	20,  // 20: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	68,  // 21: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	73,  // 22: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	70,  // 21: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	75,  // 22: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	20,  // 23: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	74,  // 24: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
+	76,  // 24: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
 	22,  // 25: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
 	21,  // 26: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
 	21,  // 27: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
-	66,  // 28: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	75,  // 29: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	68,  // 30: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	69,  // 31: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	76,  // 32: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	68,  // 33: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	77,  // 34: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	74,  // 35: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	68,  // 28: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	77,  // 29: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	70,  // 30: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	71,  // 31: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	78,  // 32: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	70,  // 33: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	79,  // 34: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	76,  // 35: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
 	25,  // 36: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
 	26,  // 37: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	67,  // 38: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	69,  // 38: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
 	6,   // 39: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	78,  // 40: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	77,  // 41: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	41,  // 42: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	80,  // 40: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	79,  // 41: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	43,  // 42: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
 	27,  // 43: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	77,  // 44: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	79,  // 44: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
 	29,  // 45: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
 	30,  // 46: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	41,  // 47: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	46,  // 48: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	68,  // 49: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	62,  // 50: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	77,  // 51: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	69,  // 52: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	79,  // 53: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	74,  // 54: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	77,  // 55: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	69,  // 56: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	80,  // 57: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	81,  // 58: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	82,  // 59: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	77,  // 60: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	40,  // 61: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	40,  // 62: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	77,  // 63: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	77,  // 64: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	77,  // 65: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	77,  // 66: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	69,  // 67: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	77,  // 68: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	43,  // 69: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	39,  // 70: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	77,  // 71: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	38,  // 72: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	77,  // 73: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	36,  // 74: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	35,  // 75: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	43,  // 76: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	34,  // 77: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
-	44,  // 78: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	43,  // 79: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
-	33,  // 80: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	32,  // 81: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
-	31,  // 82: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
-	77,  // 83: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
-	77,  // 84: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	37,  // 85: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	43,  // 86: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	77,  // 87: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
-	77,  // 88: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	77,  // 89: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	43,  // 90: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	45,  // 91: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	42,  // 92: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	44,  // 93: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	44,  // 94: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
-	44,  // 95: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	77,  // 96: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
-	44,  // 97: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
-	77,  // 98: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	83,  // 99: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	84,  // 100: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	28,  // 101: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	48,  // 102: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	63,  // 103: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	50,  // 104: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	22,  // 105: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	22,  // 106: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	25,  // 107: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 108: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	48,  // 109: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 110: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	21,  // 111: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 112: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	85,  // 113: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	53,  // 114: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	66,  // 115: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	64,  // 116: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	65,  // 117: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	57,  // 118: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	54,  // 119: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	58,  // 120: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	84,  // 121: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	55,  // 122: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	59,  // 123: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	14,  // 124: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	47,  // 125: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	51,  // 126: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 127: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 128: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 129: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	54,  // 130: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 131: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 132: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 133: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 134: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	49,  // 135: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	52,  // 136: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 137: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 138: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 139: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	55,  // 140: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 141: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 142: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 143: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	134, // [134:144] is the sub-list for method output_type
-	124, // [124:134] is the sub-list for method input_type
-	124, // [124:124] is the sub-list for extension type_name
-	124, // [124:124] is the sub-list for extension extendee
-	0,   // [0:124] is the sub-list for field type_name
+	43,  // 47: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	48,  // 48: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	70,  // 49: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	64,  // 50: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	79,  // 51: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	71,  // 52: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	81,  // 53: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	76,  // 54: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	79,  // 55: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	71,  // 56: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	82,  // 57: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	83,  // 58: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	84,  // 59: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	79,  // 60: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	42,  // 61: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	42,  // 62: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	79,  // 63: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	79,  // 64: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	79,  // 65: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	79,  // 66: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	71,  // 67: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	79,  // 68: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	45,  // 69: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	41,  // 70: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	79,  // 71: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	40,  // 72: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	79,  // 73: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	38,  // 74: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	37,  // 75: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	45,  // 76: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	36,  // 77: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
+	46,  // 78: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	45,  // 79: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
+	35,  // 80: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	34,  // 81: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
+	33,  // 82: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
+	79,  // 83: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
+	31,  // 84: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
+	32,  // 85: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
+	71,  // 86: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
+	79,  // 87: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	39,  // 88: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	45,  // 89: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	79,  // 90: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	79,  // 91: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	79,  // 92: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	45,  // 93: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	47,  // 94: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	44,  // 95: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	46,  // 96: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	46,  // 97: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	46,  // 98: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	79,  // 99: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
+	46,  // 100: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	79,  // 101: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	85,  // 102: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	86,  // 103: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	28,  // 104: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	50,  // 105: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	65,  // 106: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	52,  // 107: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	22,  // 108: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	22,  // 109: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	25,  // 110: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 111: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	50,  // 112: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 113: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	21,  // 114: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 115: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	87,  // 116: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	55,  // 117: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	68,  // 118: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	66,  // 119: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	67,  // 120: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	59,  // 121: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	56,  // 122: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	60,  // 123: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	86,  // 124: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	57,  // 125: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	61,  // 126: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	14,  // 127: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	49,  // 128: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	53,  // 129: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 130: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 131: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 132: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	56,  // 133: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 134: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 135: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 136: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 137: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	51,  // 138: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	54,  // 139: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 140: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 141: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 142: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	57,  // 143: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 144: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 145: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 146: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	137, // [137:147] is the sub-list for method output_type
+	127, // [127:137] is the sub-list for method input_type
+	127, // [127:127] is the sub-list for extension type_name
+	127, // [127:127] is the sub-list for extension extendee
+	0,   // [0:127] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -6345,7 +6522,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 		(*AttachResponse_Parents)(nil),
 	}
 	file_fanout_tree_v1_tree_proto_msgTypes[23].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[56].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[58].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -6356,7 +6533,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   66,
+			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

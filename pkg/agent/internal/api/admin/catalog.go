@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/retention/leftovers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -29,7 +30,8 @@ import (
 // CatalogHandlers save and restore the catalog, and manage its policies, takeovers and waiting deletions.
 type CatalogHandlers struct {
 	*Base
-	Desired *desired.View
+	Desired   *desired.View
+	Leftovers *leftovers.Tracker
 }
 
 // maxCatalogPart bounds one message of a saved catalog, in bytes.

@@ -89,6 +89,9 @@ func (s *CatalogHandlers) selectDeletions(refs []string, include func(*catalogv1
 func (s *CatalogHandlers) AllowDeletions(
 	ctx context.Context, req *adminv1.AllowDeletionsRequest,
 ) (*adminv1.AllowDeletionsResponse, error) {
+	if req.GetGroup() != "" && len(req.GetRefs()) > 0 {
+		return s.removeLeftovers(ctx, req)
+	}
 	if req.GetGroup() != "" || !s.Config.Headquarters() {
 		return atSubscriber(ctx, s.Base, req.GetGroup(), route.ChangeCatalog, req,
 			adminv1.AdminServiceClient.AllowDeletions, s.allowSubscription)

@@ -170,9 +170,14 @@ func (s *StatusHandlers) hops(
 		}
 		hops = withSite(hops, d.ReportedHop(view, groups[len(groups)-1], sh.GetSite(), ref, record))
 	}
-	if record != nil && states.Of(s.Overview.SiteRef(view, sh, ref, record)) == states.Unsubscribed {
+	// The site is not asked, since it must learn nothing about a repository that it does not get.
+	if v := s.Overview.Fabric(view).At(sh, ref, record); record != nil && v.State == states.Unsubscribed {
 		reported(0)
-		hops[len(hops)-1].Trouble = d.WhyUnsubscribed(groups, ref)
+		last := hops[len(hops)-1]
+		last.Trouble = cmp.Or(v.LeftoverProblem(), d.WhyUnsubscribed(groups, ref))
+		if states.Of(last) != states.NoRegistry {
+			last.State = string(v.State) // Judge adds the state of a purge
+		}
 		return hops, nil
 	}
 	if len(groups) == 1 {

@@ -352,7 +352,8 @@ func (g *Guard) rule(m access.Method, c Caller, req any) func() error {
 	if r, ok := req.(*adminv1.AddMemberRequest); ok { // its verb depends on the group, which it may leave out
 		req = &adminv1.AddMemberRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
 	}
-	if r, ok := req.(*adminv1.AllowDeletionsRequest); ok && grouppath.Parent(g.Group) != "" { // no group means this one
+	if r, ok := req.(*adminv1.AllowDeletionsRequest); ok && (r.GetGroup() != "" || grouppath.Parent(g.Group) != "") {
+		// It is about a whole group, and no group means this one.
 		req = &adminv1.AllowDeletionsRequest{Group: cmp.Or(r.GetGroup(), g.Group)}
 	}
 	action := g.action(m.VerbFor(req), req)

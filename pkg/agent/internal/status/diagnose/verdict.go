@@ -199,7 +199,7 @@ func (v *verdict) delivering(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.
 // the answer already says what the purge waits for.
 func (v *verdict) purged(s *adminv1.SiteRef, keptBy []string) {
 	r := v.response
-	if s.GetPurge() == "" || s.GetPurge() == view.PurgeWaits && states.Of(r) != states.Delivered {
+	if s.GetPurge() == "" || s.GetPurge() == view.PurgeWaits && !states.Of(r).Is(states.Delivered, states.Unsubscribed) {
 		return
 	}
 	r.State = s.GetState()

@@ -175,7 +175,7 @@ func (o *Overview) siteRef(
 	case v.State == states.Held && desired.HeldReason(raw, catalog.Project(raw, h.GetGroup())) != nil:
 		o.addRelease(s, view, raw, again)
 	}
-	status.AddPurge(s, h, raw)
+	v.AddPurge(s)
 	if states.Of(s) != states.Unsubscribed {
 		s.RegistryRef = naming.RefAt(h, ref)
 		if IsSilent(h) {

@@ -74,6 +74,7 @@ type Health struct {
 	Projects    func() *treev1.HarborProjects
 	Pull        func() *treev1.PullState
 	CatchingUp  func() bool
+	Leftovers   func() *treev1.Leftovers
 	Logger      *slog.Logger
 	Changed     wait.Notifier // set when the site has something new to report
 
@@ -225,6 +226,7 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	h.Projects = r.Projects()
 	h.PullNeedsLogin = r.Config.Registry.Auth.Enabled() && !r.Config.Registry.Auth.AnonymousPull
 	h.Pull = r.Pull()
+	h.Leftovers = r.Leftovers()
 	h.CatchingUp, h.ReadOnlySince = r.CatchingUp(), wording.Timestamp(state.ReadOnlySince)
 	r.Publisher.ReportWebhooks(h)
 	AddNames(h, r.Config)

@@ -1,0 +1,112 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+)
+
+// removeLeftovers removes a group's tags in repositories that it no longer gets. Its root asks each member.
+func (s *CatalogHandlers) removeLeftovers(
+	ctx context.Context, req *adminv1.AllowDeletionsRequest,
+) (*adminv1.AllowDeletionsResponse, error) {
+	if _, err := s.actor(ctx); err != nil {
+		return nil, err
+	}
+	for _, p := range req.GetRefs() {
+		if err := pattern.Repositories.Check(p); err != nil {
+			return nil, status.Error(codes.InvalidArgument, err.Error())
+		}
+	}
+	if req.GetHere() && req.GetGroup() == s.Config.Group && peers.Forwarded(ctx) {
+		return s.removeOwnLeftovers(ctx, req)
+	}
+	if err := s.checkReportsLeftovers(req.GetGroup()); err != nil {
+		return nil, err
+	}
+	return atSubscriber(ctx, s.Base, req.GetGroup(), route.ChangeCatalog, req, adminv1.AdminServiceClient.AllowDeletions,
+		s.removeGroupLeftovers)
+}
+
+// checkReportsLeftovers returns an error if a site of a group has an agent that knows no leftovers.
+func (s *CatalogHandlers) checkReportsLeftovers(group string) error {
+	if grouppath.Parent(group) == "" {
+		return nil
+	}
+	for _, h := range s.Node.Health().Sites {
+		delivers := h.GetGroup() == group && h.GetRegistryType() != "none" && h.GetRevision() > 0
+		if delivers && h.GetLeftovers() == nil {
+			return status.Errorf(codes.FailedPrecondition, "the agent of %s is too old to remove leftover tags; upgrade it",
+				h.GetSite())
+		}
+	}
+	return nil
+}
+
+func (s *CatalogHandlers) removeGroupLeftovers(
+	ctx context.Context, req *adminv1.AllowDeletionsRequest, actor string,
+) (*adminv1.AllowDeletionsResponse, error) {
+	group := s.Config.Group
+	req = &adminv1.AllowDeletionsRequest{Group: group, Refs: req.GetRefs(), Here: true}
+	removeAt := func(site string) (*adminv1.AllowDeletionsResponse, error) {
+		if site == s.Config.Site {
+			return s.removeOwnLeftovers(ctx, req)
+		}
+		// The person was allowed to ask this group, but may have no role that its other members know.
+		return s.Router.Site(ctx, site).AllowDeletions(peers.OnBehalf(guard.For(ctx, actor), actor), req)
+	}
+	var removed uint32
+	var failures []string
+	for _, m := range s.Node.Catalog().Members() {
+		if m.GetRemoved() || m.GetRegistryType() == "none" {
+			continue
+		}
+		resp, err := removeAt(m.GetSite())
+		if err != nil {
+			failures = append(failures, m.GetSite()+": "+wording.Of(err))
+		}
+		removed = max(removed, resp.GetSettled())
+	}
+	switch {
+	case len(failures) > 0:
+		return nil, status.Errorf(codes.FailedPrecondition, "tags may stay at %s; fix that, and run the command again",
+			strings.Join(failures, "; and at "))
+	case removed == 0:
+		return nil, status.Errorf(codes.NotFound, "nothing was removed: %s still gets %s, or has no tags there that "+
+			"its agents have delivered", group, phrase.List(req.GetRefs(), 5))
+	}
+	s.Events.Normal("DeletionsAllowed", "", fmt.Sprintf("%d, by %s", removed, actor))
+	return &adminv1.AllowDeletionsResponse{Group: group, Settled: removed}, nil
+}
+
+func (s *CatalogHandlers) removeOwnLeftovers(
+	ctx context.Context, req *adminv1.AllowDeletionsRequest,
+) (*adminv1.AllowDeletionsResponse, error) {
+	if err := s.Router.Sync(ctx); err != nil {
+		return nil, err // this member may not know of a freeze, or of the subscription
+	}
+	switch {
+	case s.Config.Witness():
+		return nil, status.Error(codes.FailedPrecondition, "a witness has no registry")
+	case len(s.Node.Catalog().Freezes(s.Env.Now())) > 0:
+		return nil, status.Error(codes.FailedPrecondition, "the group is frozen")
+	}
+	removed, err := s.Leftovers.Remove(ctx, req.GetRefs())
+	if err != nil {
+		return nil, status.Error(codes.FailedPrecondition, wording.Error(err))
+	}
+	return &adminv1.AllowDeletionsResponse{Group: s.Config.Group, Settled: removed}, nil
+}

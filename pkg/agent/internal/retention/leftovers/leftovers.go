@@ -1,0 +1,296 @@
+// Package leftovers finds the tags that this site has delivered and no longer updates, and removes them when a person
+// asks for that.
+//
+// The site reports them, and the groups above compare them with their records. So the site learns nothing about a
+// repository that it may no longer read. The package stores nothing: the list follows from the stored states of the
+// refs, the catalog and the registry.
+package leftovers
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/tagfilter"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+const (
+	// maxTags and maxUnlisted bound the lists, and maxDemand the bytes of the demand, since each report repeats them.
+	maxTags     = 32
+	maxUnlisted = 32
+	maxDemand   = 2 << 10
+	// recheckAfter is the shortest time after which the tags are checked again.
+	recheckAfter = time.Second
+	// registryTimeout bounds all requests of one search.
+	registryTimeout = 30 * time.Second
+)
+
+// Tracker keeps the list of this site's leftovers. It runs below headquarters, at a site with a registry.
+type Tracker struct {
+	Config       *config.Config
+	Desired      *desired.View
+	Refs         *refs.Table
+	Registry     *local.Registry
+	Repositories func() ([]string, error) // those with stored states
+	Watch        func() (changed <-chan struct{}, stop func())
+	Removed      wait.Notifier // set when tags were removed
+	Changed      wait.Notifier // set when the site has something new to report
+	Events       *telemetry.Events
+	Logger       *slog.Logger
+
+	report atomic.Pointer[treev1.Leftovers]
+
+	// Only Run uses the rest.
+	seen     *catalog.Snapshot // nil: all must be searched
+	dropped  []tag             // in repositories outside the demand
+	outdated map[string][]tag  // by repository
+	pause    time.Duration
+	due      time.Time // of the next search for dropped
+}
+
+// tag is a tag that this site has delivered.
+type tag struct {
+	catalog.Ref
+	digest   string
+	revision uint64
+}
+
+func tagOf(ref catalog.Ref, st refs.Stored) tag {
+	return tag{ref, cmp.Or(st.Intent, st.Base), max(st.BaseRevision, st.IntentRevision)}
+}
+
+func newestFirst(x, y tag) int { return cmp.Or(cmp.Compare(y.revision, x.revision), x.Compare(y.Ref)) }
+
+func isDelivered(st refs.Stored) bool { return st.Shows() && !st.IsOld() }
+
+// Report returns the leftovers. An empty message means that they are not known yet.
+func (t *Tracker) Report() *treev1.Leftovers {
+	if t.Config.Headquarters() || t.Config.Witness() {
+		return nil
+	}
+	return cmp.Or(t.report.Load(), &treev1.Leftovers{})
+}
+
+// Run keeps the report up to date until ctx ends. The site must have its catalog.
+func (t *Tracker) Run(ctx context.Context) {
+	changes, stop := t.Watch()
+	defer stop()
+	for {
+		report, err := t.update(ctx, t.Desired.Catalog())
+		if err != nil {
+			t.Logger.Debug("can't search for leftover tags", "error", err)
+		}
+		if !proto.Equal(report, t.report.Load()) {
+			t.report.Store(report)
+			t.Changed.Set()
+		}
+		next := time.Until(t.due)
+		if t.seen == nil || len(t.outdated) > 0 {
+			next = recheckAfter
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changes:
+		case <-t.Removed:
+			t.seen = nil
+		case <-time.After(next):
+		}
+	}
+}
+
+// update searches what may have changed. It returns nil if the leftovers are not known.
+func (t *Tracker) update(ctx context.Context, snap *catalog.Snapshot) (_ *treev1.Leftovers, err error) {
+	before := t.seen
+	t.seen = nil
+	if !desired.IsComplete(snap) {
+		return nil, nil
+	}
+	if before == nil || !sameSelection(before, snap) {
+		before, t.pause, t.due = nil, recheckAfter, time.Time{}
+		t.report.Store(nil) // the search may take a while
+	}
+	if !time.Now().Before(t.due) {
+		t.dropped, err = t.findDropped(ctx, snap)
+		if err != nil {
+			return nil, err
+		}
+		// The first pauses are short, since a delivery or a deletion may still have been under way.
+		t.due = time.Now().Add(t.pause)
+		t.pause = min(2*t.pause, cmp.Or(t.Config.Sweep.Interval, config.DefaultSweep))
+	}
+	if err := t.updateOutdated(before, snap); err != nil {
+		return nil, err
+	}
+	t.seen = snap
+
+	outdated := slices.Concat(slices.Collect(maps.Values(t.outdated))...)
+	slices.SortFunc(outdated, newestFirst)
+	report := summarize(slices.Concat(outdated, t.dropped)) // readers rely on this order
+	report.Followed = snap.Demand()
+	if report.Followed == nil || proto.Size(report.Followed) > maxDemand {
+		report.Followed = &catalogv1.Scope{} // readers then rely on the demand that the group reports
+	}
+	report.FilterSum = tagfilter.Sum(snap.KeepRule().GetTags())
+	if snap.Keep() != 0 {
+		report.Revision = snap.Position().GetRevision()
+	}
+	return report, nil
+}
+
+func keepsSome(snap *catalog.Snapshot) bool { return snap.Keep() != 0 || snap.KeepRule() != nil }
+
+// sameSelection reports whether two catalogs differ only in their records.
+func sameSelection(x, y *catalog.Snapshot) bool {
+	return x.Position().GetEpoch() == y.Position().GetEpoch() && x.Position().GetScope() == y.Position().GetScope() &&
+		x.Keep() == y.Keep() && proto.Equal(x.KeepRule(), y.KeepRule())
+}
+
+// isDropped reports whether the group gets no records of a repository.
+func isDropped(snap *catalog.Snapshot, repo string) bool {
+	return snap.Demand() != nil && !catalog.MatchScope(snap.Demand(), repo) && !desired.OwnRepository(repo)
+}
+
+// delivered returns the tags that this site has delivered to a repository.
+func (t *Tracker) delivered(repo string) (tags []tag, err error) {
+	err = t.Refs.EachOf(repo, func(name string, st refs.Stored) bool {
+		if isDelivered(st) {
+			tags = append(tags, tagOf(catalog.Ref{Repository: repo, Tag: name}, st))
+		}
+		return true
+	})
+	return tags, err
+}
+
+// findDropped returns the delivered tags outside the demand. If the registry does not answer, the stored states count.
+func (t *Tracker) findDropped(ctx context.Context, snap *catalog.Snapshot) (found []tag, _ error) {
+	if snap.Whole() {
+		return nil, nil
+	}
+	repos, err := t.Repositories()
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, registryTimeout)
+	defer cancel()
+	for _, repo := range repos {
+		if !isDropped(snap, repo) {
+			continue
+		}
+		tags, err := t.delivered(repo)
+		if err != nil {
+			return nil, err
+		}
+		found = append(found, t.stillListed(ctx, repo, tags)...)
+	}
+	slices.SortFunc(found, newestFirst)
+	listed := min(len(found), maxTags)
+	for i := range listed {
+		shown, _ := t.Registry.Observe(ctx, found[i].Ref)
+		found[i].digest = cmp.Or(shown, found[i].digest)
+	}
+	// Of the other tags, a report needs only one for each repository.
+	others := found[listed:]
+	slices.SortFunc(others, func(x, y tag) int { return x.Compare(y.Ref) })
+	others = slices.CompactFunc(others, func(x, y tag) bool { return x.Repository == y.Repository })
+	return slices.Concat(found[:listed], others), nil
+}
+
+// stillListed leaves out the tags that were deleted in the registry.
+func (t *Tracker) stillListed(ctx context.Context, repo string, tags []tag) []tag {
+	if len(tags) == 0 {
+		return nil
+	}
+	listed, err := t.Registry.TagDigests(ctx, repo)
+	if err != nil && !errors.Is(err, registry.ErrNotFound) {
+		return tags
+	}
+	return slices.DeleteFunc(tags, func(x tag) bool {
+		_, exists := listed[x.Tag]
+		return !exists
+	})
+}
+
+// updateOutdated finds the tags that subscribe.tags leaves out, and those beyond subscribe.keep that show another image
+// than their records. They stay during a freeze, and until newer images have arrived. before is the catalog of the last
+// search, or nil.
+func (t *Tracker) updateOutdated(before, snap *catalog.Snapshot) error {
+	if before == nil {
+		t.outdated = map[string][]tag{}
+	}
+	if !keepsSome(snap) {
+		return nil
+	}
+	repos := slices.Collect(maps.Keys(t.outdated))
+	if before == nil {
+		repos = slices.Collect(snap.Repositories("**"))
+	} else {
+		for record := range snap.Since(before.Position().GetRevision()) {
+			repos = append(repos, record.GetRepository())
+		}
+	}
+	slices.Sort(repos)
+	for _, repo := range slices.Compact(repos) {
+		tags, err := t.delivered(repo)
+		if err != nil {
+			return err
+		}
+		t.outdated[repo] = slices.DeleteFunc(tags, func(x tag) bool { return !t.isOutdated(snap, x) })
+		if len(t.outdated[repo]) == 0 {
+			delete(t.outdated, repo)
+		}
+	}
+	return nil
+}
+
+func (t *Tracker) isOutdated(snap *catalog.Snapshot, x tag) bool {
+	record, ok := snap.Get(x.Ref)
+	differs := ok && !catalog.Tombstone(record) && catalog.ShownBy(record, t.Config.Group) != x.digest
+	unselected := ok && !t.Desired.SelectedAt(t.Config.Group, x.Ref)
+	return (differs || unselected) && !t.Desired.KeepsIn(snap, x.Ref)
+}
+
+// summarize lists the first tags, and the repositories of the others. For too many of these, it names their projects.
+func summarize(tags []tag) *treev1.Leftovers {
+	report := &treev1.Leftovers{}
+	repos, projects := map[string]bool{}, map[string]bool{}
+	for i, x := range tags {
+		if i < maxTags {
+			report.Tags = append(report.Tags, &treev1.LeftoverTag{Repository: x.Repository, Tag: x.Tag, Digest: x.digest})
+			continue
+		}
+		project, _, nested := strings.Cut(x.Repository, "/")
+		if nested {
+			project += "/**"
+		}
+		repos[x.Repository], projects[project] = true, true
+	}
+	switch {
+	case len(repos) <= maxUnlisted:
+		report.Unlisted = slices.Sorted(maps.Keys(repos))
+	case len(projects) <= maxUnlisted:
+		report.Unlisted = slices.Sorted(maps.Keys(projects))
+	default:
+		report.Unlisted = []string{"**"}
+	}
+	return report
+}

@@ -1,0 +1,81 @@
+package leftovers
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/registry"
+)
+
+// Remove deletes the tags that this site has delivered to the repositories that match some patterns, and that the group
+// no longer gets. After an error or a crash, another call does the rest.
+func (t *Tracker) Remove(ctx context.Context, patterns []string) (removed uint32, _ error) {
+	defer t.Removed.Set()
+	repos, err := t.Repositories()
+	if err != nil {
+		return 0, err
+	}
+	for _, repo := range repos {
+		if !catalog.MatchPatterns(patterns, nil, repo) || !isDropped(t.Desired.Catalog(), repo) {
+			continue
+		}
+		tags, err := t.delivered(repo)
+		if err != nil {
+			return removed, err
+		}
+		for _, x := range tags {
+			deleted, err := t.remove(ctx, x.Ref)
+			if err != nil {
+				return removed, fmt.Errorf("%s: %w", x.Ref, err)
+			}
+			if deleted {
+				removed++
+			}
+		}
+	}
+	return removed, nil
+}
+
+// remove deletes a tag, unless somebody else has set it. Then it forgets the tag, so that it is delivered like a new one
+// if its repository returns.
+func (t *Tracker) remove(ctx context.Context, ref catalog.Ref) (deleted bool, _ error) {
+	shown, err := t.Registry.Observe(ctx, ref)
+	if err != nil {
+		return false, err
+	}
+	st, err := t.Refs.Stored(ref)
+	if err != nil {
+		return false, err
+	}
+	if err := t.checkUnwanted(ref.Repository); err != nil {
+		return false, err
+	}
+	if shown == "" || !st.IsOwn(shown) {
+		return false, t.Refs.Forget(ref)
+	}
+	err = t.Registry.DeleteTag(ctx, ref.Repository, ref.Tag)
+	if err != nil && !errors.Is(err, registry.ErrNotFound) {
+		return false, err
+	}
+	t.Events.Normal("Trimmed", ref.String(), shown)
+	return true, t.Refs.Trimmed(ref, 0)
+}
+
+// checkUnwanted returns an error if the group may still want a repository whose records its parent does not send. With
+// signed records, a grant proves nothing: the parent could have changed it.
+func (t *Tracker) checkUnwanted(repo string) error {
+	snap := t.Desired.Catalog()
+	if !desired.IsComplete(snap) || !isDropped(snap, repo) {
+		return errors.New("the subscription is just changing")
+	}
+	own := snap.Settings().GetSubscribe()
+	subscribed := catalog.MatchPatterns(own.GetRepositories(), own.GetExclude(), repo)
+	withheld := !catalog.MayHave(snap.Access(), t.Config.Group, repo) && t.Config.Trust.Records != "signed"
+	if subscribed && !withheld {
+		return errors.New("the group still subscribes to the repository; add it to subscribe.exclude")
+	}
+	return nil
+}

@@ -1,0 +1,68 @@
+package rollout
+
+import (
+	"fmt"
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// outOfReach returns what it means for a rollback that a site does not move the tag of an item: its group no longer wants
+// the tag, or the site only watches it. The state is empty unless the site may still serve the release by that tag.
+func (o *observer) outOfReach(
+	r *catalogv1.Rollout, g *catalogv1.RolloutGroup, h *treev1.SiteHealth, it *catalogv1.RolloutItem,
+) (state, reason string) {
+	if catalog.UndoneOf(r) == nil || g.GetAttempts() == 0 {
+		return "", ""
+	}
+	ref, release := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}, it.GetTarget().GetDigest()
+	rec, _ := o.snap.Get(ref)
+	if catalog.ShownBy(rec, g.GetGroup()) == release {
+		return "", ""
+	}
+	v, watched := o.verdict(h, ref), o.watches(h, ref)
+	if !watched && v.State != states.Unsubscribed {
+		return "", ""
+	}
+	unreported := v.Leftover == status.LeftoverUnreported || watched && v.State.Is(states.Waiting, states.Unknown, states.Failed)
+	mayServe := v.Digest == release || v.Leftover == status.LeftoverUnlisted || v.Pending.GetDigestUnknown()
+	serves := fmt.Sprintf("site %s still serves the release as %s", h.GetSite(), ref)
+	if v.Digest != release {
+		serves = fmt.Sprintf("site %s may still serve the release as %s", h.GetSite(), ref)
+	}
+	switch {
+	case !unreported && !mayServe:
+		return "", ""
+	case o.whyOffline(h) != "":
+		return catalog.ObservedOffline, o.whyOffline(h)
+	case unreported:
+		return catalog.ObservedPending, fmt.Sprintf("has not reported yet whether it still serves %s", ref)
+	case watched:
+		return catalog.ObservedFailed, serves + ", which is in shadow mode there"
+	case v.Cause == status.NotSubscribed:
+		return catalog.ObservedFailed, serves + ", and no longer gets the repository; see fanoutctl why"
+	}
+	return catalog.ObservedPending, serves + ", which it has yet to remove"
+}
+
+// addWatchers adds the sites of a group that take no part in a rollout, but serve its release after a rollback.
+func (o *observer) addWatchers(
+	out *catalogv1.ObservedGroup, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, takingPart []*treev1.SiteHealth,
+) {
+	for _, h := range o.sites[g.GetGroup()] {
+		if slices.Contains(takingPart, h) {
+			continue
+		}
+		for _, it := range r.GetItems() {
+			state, reason := o.outOfReach(r, g, h, it)
+			if observedRank[state] > observedRank[out.GetState()] {
+				out.State, out.Reason = state, reason
+			}
+		}
+	}
+}

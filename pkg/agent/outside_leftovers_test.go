@@ -1,0 +1,204 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// releaseTwice promotes two images to prod/web:live, and returns the second one.
+func releaseTwice(hq *site) (last startedRollout, digest string) {
+	hq.stage()
+	for _, ref := range []string{"prod/web:v1", "prod/web:v2"} {
+		digest = hq.push(ref, image(100, 1))
+		last = hq.promote(ref+"@"+digest, "live", `{name: all, groups: ["**"]}`)
+		last.in("succeeded", 1)
+	}
+	return last, digest
+}
+
+// leftoverIs wants a site that does not follow a tag, and shows a digest by it.
+func leftoverIs(digest string) func(view.Site) error {
+	return func(w view.Site) error {
+		if w.Digest != digest {
+			return fmt.Errorf("it does not show %q", digest)
+		}
+		return inState("unsubscribed")(w)
+	}
+}
+
+func removeLeftovers(at *site, group string, repositories ...string) error {
+	_, err := at.admin.AllowDeletions(at.t.Context(), &adminv1.AllowDeletionsRequest{Group: group, Refs: repositories})
+	return err
+}
+
+func TestLeftovers_DroppedRepository(t *testing.T) {
+	for name, drop := range map[string]func(hq *site){
+		"repositories": func(hq *site) { hq.applyGroups(false, "{groups: [hq/sz], subscribe: {repositories: ['app/**']}}") },
+		"exclude": func(hq *site) {
+			hq.applyGroups(false, "{groups: [hq/sz], subscribe: {exclude: ['prod/**', 'tools/**']}}")
+		},
+		"grant": func(hq *site) {
+			_, err := hq.admin.SetAccess(hq.t.Context(), &adminv1.SetAccessRequest{Access: &catalogv1.Access{
+				Grants: []*catalogv1.Grant{{Groups: []string{"hq/sz"}, Repositories: []string{"app/**"}}}}})
+			must(hq.t, err)
+		},
+	} {
+		t.Run(name, func(t *testing.T) { inWorld(t, func(t *testing.T) { testDroppedRepository(t, drop) }) })
+	}
+}
+
+func testDroppedRepository(t *testing.T, drop func(hq *site)) {
+	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "a", group: "hq/sz"}, spec{name: "b", group: "hq/sz", fake: true})
+	hq, a, b := sites["hq"], sites["a"], sites["b"]
+	had := map[string]string{}
+	for _, ref := range []string{"app/web:1", "tools/agent:latest", "tools/agent:1", "tools/agent:2"} {
+		had[ref] = hq.push(ref, image(100, 1))
+		hq.quiet(ref, had[ref])
+	}
+	release, bad := releaseTwice(hq)
+	drop(hq)
+	hq.where("prod/web:live", "a", leftoverIs(bad))
+
+	release.steer("rollback")
+	release.group("hq/sz", "failed", "still serves the release as prod/web:live")
+	release.ends("rolled-back")
+	hq.where("prod/web:live", "a", leftoverIs(bad))
+	hq.whySays("prod/web:live", "a", "still serves", "deletions allow --group hq/sz prod/web")
+	hq.purge("tools/agent:latest")
+	hq.where("tools/agent:latest", "b", purgeIs(view.PurgeRefused, "still serves"))
+	hq.whySays("tools/agent:latest", "b", "is purged, but still at b")
+	for rec := range a.agent.Node.Catalog().Records() {
+		if rec.GetRepository() != "app/web" {
+			t.Errorf("the city has the record %v", rec)
+		}
+	}
+
+	a.kill()
+	a.start()
+	b.deleteTag("tools/agent:1")
+	time.Sleep(10 * time.Minute)
+	hq.where("tools/agent:1", "b", leftoverIs(""))
+	hq.where("tools/agent:1", "a", leftoverIs(had["tools/agent:1"]))
+	own := b.push("tools/agent:2", image(100, 1))
+
+	must(t, says(fmt.Sprint(removeLeftovers(hq, "hq/sz", "app/web")), "nothing was removed"))
+	hq.freezes("hq/sz", time.Hour)
+	must(t, says(fmt.Sprint(removeLeftovers(hq, "hq/sz", "**")), "frozen"))
+	b.shows("prod/web:live", bad)
+	a.shows("prod/web:live", bad)
+	hq.freezes("hq/sz", 0)
+	must(t, removeLeftovers(hq, "hq/sz", "**"))
+	for _, s := range []*site{a, b} {
+		must(t, errors.Join(s.gone("prod/web:live"), s.gone("tools/agent:latest")))
+		s.shows("app/web:1", had["app/web:1"])
+		hq.where("tools/agent:latest", s.name, leftoverIs(""))
+	}
+	b.shows("tools/agent:2", own)
+	release.group("hq/sz", "rolled-back")
+}
+
+// A member that is away while its group drops a repository can't say what it still has.
+func TestLeftovers_MemberIsAway(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "a", group: "hq/sz"}, spec{name: "b", group: "hq/sz"},
+			spec{name: "c", group: "hq/sz"})
+		hq, c := sites["hq"], sites["c"]
+		leaked, good := hq.push("tools/agent:1", image(100, 1)), hq.push("tools/agent:2", image(100, 1))
+		hq.quiet("tools/agent:1", leaked)
+		hq.quiet("tools/agent:2", good)
+		c.kill()
+		hq.applyGroups(false, "{groups: [hq/sz], subscribe: {exclude: ['tools/**']}}")
+		hq.where("tools/agent:1", "a", leftoverIs(leaked))
+		hq.purge("tools/agent:1")
+		hq.where("tools/agent:1", "c", purgeIs(view.PurgeWaits))
+		must(t, says(fmt.Sprint(removeLeftovers(hq, "hq/sz", "tools/agent")), "tags may stay at c"))
+		c.start()
+		hq.where("tools/agent:1", "c", purgeIs(view.PurgeRefused))
+
+		hq.applyGroups(false)
+		c.lacks("tools/agent", leaked)
+		sites["a"].shows("tools/agent:2", good)
+	})
+}
+
+// A frozen group keeps a tag that subscribe.tags or subscribe.keep leaves out.
+func TestLeftovers_UnkeptTag(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "a", group: "hq/sz"})
+		hq, a := sites["hq"], sites["a"]
+		old := hq.push("app/web:1", image(100, 1))
+		a.shows("app/web:1", old)
+		release, bad := releaseTwice(hq)
+		a.shows("app/web:2", hq.push("app/web:2", image(100, 1)))
+		hq.freezes("hq/sz", time.Hour)
+		hq.applyGroups(true, "{groups: [hq/sz], subscribe: {keep: 1, tags: {exclude: [live]}}}")
+		hq.where("prod/web:live", "a", inState("unsubscribed"))
+
+		hq.purge("app/web:1")
+		a.lacks("app/web", old)
+		release.steer("rollback")
+		release.group("hq/sz", "offline", "frozen")
+		hq.where("prod/web:live", "a", leftoverIs(bad))
+		hq.freezes("hq/sz", 0)
+		release.group("hq/sz", "rolled-back")
+		must(t, a.gone("prod/web:live"))
+	})
+}
+
+// One member of a group gets a release after a cutover, which is then undone.
+func TestLeftovers_ShadowMode(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "a", group: "hq/sz"},
+			spec{name: "b", group: "hq/sz", fake: true, extra: "mode: shadow\n"})
+		hq, b := sites["hq"], sites["b"]
+		takeOver := func(req *adminv1.TakeOverRequest) {
+			_, err := hq.admin.TakeOver(t.Context(), req)
+			must(t, err)
+			eventually(t, "the site knows of the cutover", func() error {
+				if b.agent.desired.Shadows("prod/web") != req.GetUndo() {
+					return errors.New("it does not")
+				}
+				return nil
+			})
+		}
+		takeOver(&adminv1.TakeOverRequest{Rule: "r", Sites: []string{"b"}, Repositories: []string{"prod/**"}})
+		release, bad := releaseTwice(hq)
+		b.shows("prod/web:live", bad)
+		takeOver(&adminv1.TakeOverRequest{Rule: "r", Undo: true})
+		release.steer("rollback")
+		release.group("hq/sz", "failed", "b still serves the release", "shadow mode")
+		release.ends("rolled-back")
+	})
+}
+
+// A city that is switched off delays no purge and no rollback of what it never had, also when its reports are lost.
+func TestLeftovers_OfflineCity(t *testing.T) {
+	inWorld(t, func(t *testing.T) {
+		sites := start(t, spec{name: "hq", group: "hq"},
+			spec{name: "never", group: "hq/never", extra: "subscribe: {repositories: ['prod/**'], tags: {exclude: [live]}}\n"},
+			spec{name: "once", group: "hq/once"})
+		hq := sites["hq"]
+		leaked := hq.push("tools/agent:1", image(100, 1))
+		sites["once"].shows("tools/agent:1", leaked)
+		release, _ := releaseTwice(hq)
+		hq.applyGroups(false, "{groups: [hq/once], subscribe: {exclude: ['tools/**']}}")
+		hq.where("tools/agent:1", "once", leftoverIs(leaked))
+		sites["never"].kill()
+		sites["once"].kill()
+		hq.kill()
+		hq.start()
+
+		hq.purge("tools/agent:1")
+		hq.where("tools/agent:1", "never", leftoverIs(""))
+		hq.where("tools/agent:1", "once", purgeIs(view.PurgeWaits))
+		release.steer("rollback")
+		release.group("hq/never", "rolled-back")
+	})
+}
