@@ -1,106 +1,13 @@
 package integration
 
 import (
-	"bytes"
-	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
-	"io"
-	"math/rand/v2"
-	"net/http"
-	"os"
-	"path/filepath"
-	"strconv"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-containerregistry/pkg/crane"
-	ggcr "github.com/google/go-containerregistry/pkg/v1"
-	"github.com/google/go-containerregistry/pkg/v1/empty"
-	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
-	"github.com/google/go-containerregistry/pkg/v1/types"
 )
-
-// generated is a layer that does not compress and that no registry has. Its bytes come from a seed.
-type generated struct {
-	seed byte
-	size int64
-	hash ggcr.Hash
-}
-
-func generate(t testing.TB, seed byte, size int64) *generated {
-	l := &generated{seed: seed, size: size}
-	h := sha256.New()
-	if _, err := io.Copy(h, l.reader()); err != nil {
-		t.Fatal(err)
-	}
-	l.hash = ggcr.Hash{Algorithm: "sha256", Hex: hex.EncodeToString(h.Sum(nil))}
-	return l
-}
-
-func (l *generated) reader() io.Reader {
-	return io.LimitReader(rand.NewChaCha8([32]byte{l.seed, byte(l.size >> 20)}), l.size)
-}
-
-func (l *generated) Digest() (ggcr.Hash, error)           { return l.hash, nil }
-func (l *generated) DiffID() (ggcr.Hash, error)           { return l.hash, nil }
-func (l *generated) Size() (int64, error)                 { return l.size, nil }
-func (l *generated) MediaType() (types.MediaType, error)  { return types.OCIUncompressedLayer, nil }
-func (l *generated) Compressed() (io.ReadCloser, error)   { return io.NopCloser(l.reader()), nil }
-func (l *generated) Uncompressed() (io.ReadCloser, error) { return l.Compressed() }
-
-func generatedImage(t testing.TB, seed byte, size int64, layers int) ggcr.Image {
-	img := mutate.MediaType(empty.Image, types.OCIManifestSchema1)
-	for i := range layers {
-		var err error
-		if img, err = mutate.AppendLayers(img, generate(t, seed+byte(i), size)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return img
-}
-
-// cpu returns the processor time that the process has used.
-func (s *site) cpu() time.Duration {
-	stat, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(s.cmd.Process.Pid), "stat"))
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+2:]))
-	var ticks int64
-	for _, f := range fields[11:13] {
-		n, err := strconv.ParseInt(f, 10, 64)
-		if err != nil {
-			s.t.Fatal(err)
-		}
-		ticks += n
-	}
-	return time.Duration(ticks) * (time.Second / 100)
-}
-
-// peak returns the maximum resident memory of the process in bytes.
-func (s *site) peak() int64 { return s.memory("VmHWM") }
-
-// memory returns a field of /proc/PID/status in bytes.
-func (s *site) memory(field string) int64 {
-	status, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(s.cmd.Process.Pid), "status"))
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	for _, line := range strings.Split(string(status), "\n") {
-		if kib, ok := strings.CutPrefix(line, field+":"); ok {
-			n, err := strconv.ParseInt(strings.TrimSpace(strings.TrimSuffix(kib, "kB")), 10, 64)
-			if err != nil {
-				s.t.Fatal(err)
-			}
-			return n << 10
-		}
-	}
-	s.t.Fatal("no " + field)
-	return 0
-}
 
 // BenchmarkOneHop delivers an image of 4 × 64 MiB from headquarters to a province, and copies the same image
 // with crane between two registries of the same type.
@@ -136,25 +43,6 @@ func BenchmarkOneHop(b *testing.B) {
 	b.ReportMetric(allocated/(1<<20)/(mib/1024), "MiB-allocated/GiB")
 	b.ReportMetric(used.Seconds()/(mib/1024), "cpu-s/GiB") // includes the push to headquarters' registry
 	b.ReportMetric(objects/(mib/1024), "allocations/GiB")
-}
-
-func head(t testing.TB, s *site, ref, digest string) error {
-	r := reference(t, s, ref)
-	url := "http://" + s.reg + "/v2/" + r.Context().RepositoryStr() + "/manifests/" + r.Identifier()
-	req, err := http.NewRequest(http.MethodHead, url, nil) // package remote would need two requests
-	if err != nil {
-		return err
-	}
-	req.Header.Set("Accept", everyManifest)
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if got := resp.Header.Get("Docker-Content-Digest"); resp.StatusCode != http.StatusOK || got != digest {
-		return fmt.Errorf("it answers %s and shows %q", resp.Status, got)
-	}
-	return nil
 }
 
 // BenchmarkCutThrough sends one layer through three tiers over links of a fixed rate. At best, this takes as

@@ -3,11 +3,7 @@ package integration
 import (
 	"errors"
 	"fmt"
-	"net/http"
-	"os"
-	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/google/go-containerregistry/pkg/authn"
@@ -16,83 +12,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
-// smallDisk is a file system of a few MiB that a test can fill.
-type smallDisk struct{ dir string }
-
-// mountDisk mounts one until the end of the test.
-func mountDisk(t testing.TB, bytes int64) *smallDisk {
-	t.Helper()
-	dir := t.TempDir()
-	err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", bytes))
-	if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EACCES) {
-		t.Skipf("a small disk can't be mounted (%v): run this test as root", err)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := syscall.Unmount(dir, 0); err != nil {
-			t.Errorf("unmounting the small disk: %v", err)
-			_ = syscall.Unmount(dir, syscall.MNT_DETACH)
-		}
-	})
-	return &smallDisk{dir}
-}
-
-func (d *smallDisk) data() string    { return filepath.Join(d.dir, "data") }
-func (d *smallDisk) ballast() string { return filepath.Join(d.dir, "ballast") }
-
-// fill uses up the free space except for some bytes.
-func (d *smallDisk) fill(t testing.TB, but int64) {
-	t.Helper()
-	f, err := os.OpenFile(d.ballast(), os.O_CREATE|os.O_WRONLY, 0o600)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	block := make([]byte, 4096)
-	var n int64
-	for {
-		k, err := f.WriteAt(block, n)
-		n += int64(k)
-		if errors.Is(err, syscall.ENOSPC) {
-			break
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := f.Truncate(n - but); err != nil {
-		t.Fatal(err)
-	}
-}
-
-// empty frees the space again.
-func (d *smallDisk) empty(t testing.TB) {
-	t.Helper()
-	if err := os.Remove(d.ballast()); err != nil {
-		t.Fatal(err)
-	}
-}
-
 const (
 	fullDisk = "no space left on device"
 	noRoom   = "the disk of the registry is full, and the image needs "
 )
-
-// tags pushes many tags of one image. Each adds a record to every raft log, but no blob.
-func tags(t testing.TB, at *site, repo string, n int) (digest, last string) {
-	t.Helper()
-	img := image(t, 1<<10, 1)
-	digest = push(t, at, repo+":0", img)
-	for i := 1; i < n; i++ {
-		last = fmt.Sprintf("%s:%d", repo, i)
-		if err := remote.Put(reference(t, at, last), img); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return digest, last
-}
 
 // waits waits until where reports that a site has not received a record, with the given words.
 func waits(t testing.TB, hq *site, at, ref string, words ...string) {
@@ -104,18 +27,6 @@ func waits(t testing.TB, hq *site, at, ref string, words ...string) {
 			}
 		}
 		return fmt.Errorf("%+v", hq.where(ref))
-	})
-}
-
-// alive waits until a site's process answers.
-func (s *site) alive() {
-	s.t.Helper()
-	eventually(s.t, s.name+" is alive", func() error {
-		resp, err := http.Get("http://" + s.http + "/healthz")
-		if err != nil {
-			return err
-		}
-		return resp.Body.Close()
 	})
 }
 

@@ -10,23 +10,6 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// deletions is the output of `fanoutctl deletions list`.
-type deletions struct {
-	Deletions []struct{ Ref, Site, State, Digest string }
-}
-
-func (s *site) heldDeletions() int {
-	var d deletions
-	s.document(&d, "deletions", "list")
-	held := 0
-	for _, x := range d.Deletions {
-		if x.State == "held" && x.Site == "hq-a" && x.Digest != "" {
-			held++
-		}
-	}
-	return held
-}
-
 // TestMassDeletionWaitsForApproval_Long: most tags disappear from a registry of headquarters, once while its agent
 // runs and once while it is down. Other sites keep them until a person approves the deletions.
 func TestMassDeletionWaitsForApproval_Long(t *testing.T) {

@@ -1,15 +1,9 @@
 package integration
 
 import (
-	"bufio"
-	"context"
-	"encoding/json"
 	"fmt"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/fanout-io/fanout/pkg/view"
@@ -109,46 +103,4 @@ func TestDescribe(t *testing.T) {
 		}
 		return nil
 	})
-}
-
-// newsreel collects the output of `events --follow`.
-type newsreel struct {
-	mu   sync.Mutex
-	seen []view.Event
-}
-
-func (s *site) news(t *testing.T, args ...string) *newsreel {
-	t.Helper()
-	ctx, cancel := context.WithCancel(context.Background())
-	cmd := exec.CommandContext(ctx, filepath.Join(binaries, "fanoutctl"), append([]string{"--server", s.fabric, "events", "--follow", "-o", "json"}, args...)...)
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	f := &newsreel{}
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		for lines := bufio.NewScanner(out); lines.Scan(); {
-			var e view.Event
-			if json.Unmarshal(lines.Bytes(), &e) == nil {
-				f.mu.Lock()
-				f.seen = append(f.seen, e)
-				f.mu.Unlock()
-			}
-		}
-	})
-	t.Cleanup(func() { cancel(); wg.Wait(); _ = cmd.Wait() })
-	return f
-}
-
-func (f *newsreel) has(reason, words string) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if slices.ContainsFunc(f.seen, func(e view.Event) bool { return e.Reason == reason && strings.Contains(e.Message, words) }) {
-		return nil
-	}
-	return fmt.Errorf("%+v", f.seen)
 }

@@ -12,42 +12,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 
-type checked struct{ Name, State, Detail, Mend, Error string }
-
-// doctor runs fanoutctl doctor and returns the checks by site and name.
-func (s *site) doctor() (map[string]map[string]checked, int) {
-	s.t.Helper()
-	out, code := s.ctl("doctor", "-o", "json")
-	var doc struct {
-		SchemaVersion int
-		Sites         []struct {
-			Site   string
-			Checks []checked
-		}
-	}
-	if err := json.Unmarshal(out, &doc); err != nil || doc.SchemaVersion != 1 {
-		s.t.Fatalf("doctor -o json: %v: %s", err, out)
-	}
-	all := map[string]map[string]checked{}
-	for _, x := range doc.Sites {
-		all[x.Site] = map[string]checked{}
-		for _, c := range x.Checks {
-			if c.State != "unknown" && (c.State == "ok") != (c.Mend == "") {
-				s.t.Errorf("%s: %+v: only failed checks should have a fix", x.Site, c)
-			}
-			all[x.Site][c.Name] = c
-		}
-	}
-	return all, code
-}
-
-func (c checked) is(state string, words ...string) error {
-	if c.State != state {
-		return fmt.Errorf("want %s: %+v", state, c)
-	}
-	return says(c.Detail+c.Mend+c.Error, words...)
-}
-
 // TestDoctor: a group of two Harbors is told which failures it can't survive. A robot account without enough
 // permissions, a member that is down and a parent that doesn't answer are reported, each with a fix. The
 // scratch repository is left empty, and nothing in it is published.

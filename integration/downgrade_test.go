@@ -1,16 +1,10 @@
 package integration
 
 import (
-	"cmp"
-	"encoding/json"
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
-	"strings"
 	"testing"
-
-	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // TestDowngrade_Long installs a release and upgrades it. It then takes a city and headquarters back with the commands of
@@ -69,55 +63,4 @@ func installRelease(t *testing.T, programs string) *operated {
 		o.join(site, "fanoutctl token create --group hq/"+site+" --site "+site)
 	}
 	return o
-}
-
-func (o *operated) restartWith(site, programs string) {
-	o.stop[site]()
-	o.at(site).installed = programs
-	_, err := o.at(site).run(o.home, "fanoutd", "--config", o.path(site, "etc/fanoutd.yaml"), "--check")
-	o.must(err)
-	o.start(site)
-}
-
-func (o *operated) upgrade(sites ...string) {
-	for _, site := range sites {
-		o.restartWith(site, binaries)
-		eventually(o.t, site+" is at the newest feature level", func() error {
-			out, err := o.try(site, "fanoutctl member list -o json")
-			var group struct{ FeatureLevel uint32 }
-			err = cmp.Or(err, json.Unmarshal([]byte(out), &group))
-			if err == nil && group.FeatureLevel != catalog.FeatureLevel {
-				return fmt.Errorf("level %d", group.FeatureLevel)
-			}
-			return err
-		})
-	}
-}
-
-// moveDatabases stops an agent, and runs commands of the manual in its data directory.
-func (o *operated) moveDatabases(site string, lines []string) {
-	o.stop[site]()
-	for _, line := range lines {
-		words := strings.Fields(strings.ReplaceAll(line, "/var/lib/fanoutd", o.path(site, "data")))
-		o.must(exec.CommandContext(o.t.Context(), words[0], words[1:]...).Run())
-	}
-}
-
-func (o *operated) takeCityBack(programs string) {
-	o.moveDatabases("city", o.commands("A city or a province"))
-	o.restartWith("city", programs)
-}
-
-func (o *operated) takeHeadquartersBack(programs string) {
-	steps := o.commands("Headquarters")
-	o.ctl("hq-a", "fanoutctl ca revoke user mallory")
-	o.ctl("hq-a", steps[0])
-	o.moveDatabases("hq-a", steps[1:3])
-	file := o.path("hq-a", "etc/fanoutd.yaml")
-	text, err := os.ReadFile(file)
-	o.must(err)
-	o.must(os.WriteFile(file, append(text, "publish: {existing: ignore}\n"...), 0o600))
-	o.restartWith("hq-a", programs)
-	o.ctl("hq-a", steps[3])
-	o.ctl("hq-a", "fanoutctl access list", "mallory")
 }

@@ -11,24 +11,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-// refState waits until where reports a state for a ref at a site, with a reason that contains the given
-// words.
-func refState(t testing.TB, hq *site, ref, at, state string, words ...string) {
-	t.Helper()
-	eventually(t, fmt.Sprintf("where says %s of %s at %s", state, ref, at), func() error {
-		for _, w := range hq.where(ref) {
-			if w.Site != at {
-				continue
-			}
-			if w.State != state {
-				return fmt.Errorf("%+v", w)
-			}
-			return says(w.Reason, words...)
-		}
-		return fmt.Errorf("no such site")
-	})
-}
-
 // TestDrift: tags are pushed, moved and deleted directly in the provinces. Each province reports that, and
 // reacts as its configuration says. Tags that headquarters never had are left alone. The next push at
 // headquarters is always delivered.

@@ -1,71 +1,14 @@
 package integration
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 )
-
-// lose kills the agents of a group, removes everything except keep from their data directories, and starts
-// them again. Registries with their own process are not affected.
-func lose(keep string, sites ...*site) {
-	for _, s := range sites {
-		s.t.Helper()
-		s.kill()
-		entries, err := os.ReadDir(s.dir)
-		if err != nil {
-			s.t.Fatal(err)
-		}
-		for _, e := range entries {
-			if e.Name() == keep {
-				continue
-			}
-			if err := os.RemoveAll(filepath.Join(s.dir, e.Name())); err != nil {
-				s.t.Fatal(err)
-			}
-		}
-	}
-	for _, s := range sites {
-		s.start()
-	}
-	for _, s := range sites {
-		s.waitReady()
-	}
-}
-
-// refuses runs a command that must fail with these words.
-func (s *site) refuses(words string, args ...string) {
-	s.t.Helper()
-	cmd := exec.Command(filepath.Join(binaries, "fanoutctl"), append([]string{"--server", s.fabric}, args...)...)
-	var stderr bytes.Buffer
-	cmd.Stderr = &stderr
-	err := cmd.Run()
-	var exit *exec.ExitError
-	if !errors.As(err, &exit) || exit.ExitCode() != 1 || !strings.Contains(stderr.String(), words) {
-		s.t.Errorf("fanoutctl %v: %v: %s; want exit code 1 and %q", args, err, stderr.Bytes(), words)
-	}
-}
-
-// must runs a command that must succeed, and reads its document.
-func (s *site) must(doc any, args ...string) {
-	s.t.Helper()
-	out, code := s.ctl(append(args, "-o", "json")...)
-	if code != 0 {
-		s.t.Fatalf("fanoutctl %v: exit code %d", args, code)
-	}
-	if doc == nil {
-		return
-	}
-	if err := json.Unmarshal(out, doc); err != nil {
-		s.t.Fatalf("fanoutctl %v: %v: %s", args, err, out)
-	}
-}
 
 // foreign waits until tree reports that a group has a foreign epoch and how to accept it, with the given
 // words.

@@ -19,7 +19,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/emptypb"
 
@@ -28,7 +27,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/join"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 var rewriteGrid = flag.Bool("rewrite", false, "write the current answers to testdata")
@@ -48,42 +47,6 @@ spec:
 
 // gridPeople are the users of these roles, and one who has none.
 var gridPeople = []string{"stranger", "viewer", "operator", "elsewhere", "publisher", "approver", "admin"}
-
-// userFlags returns the flags of fanoutctl for the certificate in a directory.
-func userFlags(dir string) []string {
-	return []string{"--tls-cert", dir + "/tls.crt", "--tls-key", dir + "/tls.key", "--tls-ca", dir + "/ca.crt", "--trust-domain", "example.com"}
-}
-
-// certificate loads the certificate in a directory. It is not verified, so it may have expired.
-func certificate(t testing.TB, dir string) *tls.Certificate {
-	t.Helper()
-	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, identity.CertFile), filepath.Join(dir, identity.KeyFile))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return &pair
-}
-
-// dialAs connects to an agent with a certificate, or with none.
-func dialAs(t testing.TB, addr string, cert *tls.Certificate) *grpc.ClientConn {
-	t.Helper()
-	config := &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13}
-	if cert != nil {
-		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return cert, nil }
-	}
-	return dialWith(t, addr, config)
-}
-
-func dialWith(t testing.TB, addr string, config *tls.Config, more ...grpc.DialOption) *grpc.ClientConn {
-	t.Helper()
-	more = append(more, grpc.WithTransportCredentials(credentials.NewTLS(config)))
-	conn, err := grpc.NewClient("passthrough:///"+addr, more...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { conn.Close() })
-	return conn
-}
 
 // dialBearer connects to an agent without a certificate, as a person who logged in and has a token.
 func dialBearer(t testing.TB, addr, token string) *grpc.ClientConn {

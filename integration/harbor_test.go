@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -21,80 +20,11 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/empty"
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
-	"github.com/google/go-containerregistry/pkg/v1/static"
 	"github.com/google/go-containerregistry/pkg/v1/types"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// pair is a fabric of two sites, each beside a real Harbor: hq-a beside a, gd-a beside b.
-type pair struct {
-	a, b    *realHarbor
-	hq, gd  *site
-	up      *uplink // between gd-a and its Harbor
-	project string  // exists only at a
-	far     *uplink // between hq-a and its Harbor, if there is one
-	city    *site   // below gd-a, if there is one
-}
-
-// harborCase is a part of a test that needs a fabric beside Harbors.
-type harborCase struct {
-	name string
-	run  func(*testing.T, *pair)
-}
-
-// run runs cases one after the other, and logs how long they take.
-func (p *pair) run(t *testing.T, cases ...harborCase) {
-	for _, c := range cases {
-		t.Run(c.name, func(t *testing.T) {
-			p := *p
-			a, b := *p.a, *p.b
-			a.t, b.t, p.a, p.b = t, t, &a, &b
-			begin := time.Now()
-			c.run(t, &p)
-			t.Logf("took %s", time.Since(begin).Round(time.Millisecond))
-		})
-	}
-}
-
-// unique returns a name that no earlier run has used.
-func unique(what string) string {
-	return fmt.Sprintf("fanout-%s-%s", what, strconv.FormatInt(time.Now().UnixMilli(), 36))
-}
-
-// harborPair starts the fabric. The agents use robot accounts with the minimum permissions.
-func harborPair(t testing.TB, headquarters string, province ...string) *pair {
-	t.Helper()
-	return harborPairOf(t, nil, headquarters, province...)
-}
-
-// harborPairOf is like harborPair, and calls laid for each site before it is started.
-func harborPairOf(t testing.TB, laid func(*site), headquarters string, province ...string) *pair {
-	t.Helper()
-	a, b := realHarbors(t)
-	p := &pair{a: a, b: b, project: unique("app")}
-	a.robot(unique("hq"))
-	b.robot(unique("gd"))
-	for _, h := range []*realHarbor{a, b} { // before start, so that the agents are stopped then and restore nothing
-		h.drop(p.project)
-		h.drop(p.small())
-	}
-	a.project(p.project, -1)
-	p.up = newUplink(t, b.addr)
-	sites := start(t,
-		spec{name: "hq-a", group: "hq", counted: true, laid: laid, extra: a.agent(a.addr, headquarters)},
-		spec{name: "gd-a", group: "hq/gd", laid: laid, extra: b.agent(p.up.addr, "sweep: {interval: 1h}\n"+strings.Join(province, ""))},
-	)
-	p.hq, p.gd = sites["hq-a"], sites["gd-a"]
-	return p
-}
-
-// small returns the name of a second project, for the test of a quota.
-func (p *pair) small() string { return p.project + "-small" }
-
-// repo returns the name of a repository in the test's project.
-func (p *pair) repo(name string) string { return p.project + "/" + name }
 
 // TestHarbor: two agents bring images from one real Harbor to another. They learn about pushes from Harbor's
 // webhooks, because the sweep runs only once an hour here.
@@ -168,25 +98,6 @@ func harborIndex(t *testing.T, p *pair) {
 	p.b.holds(ref, p.a.push(ref, mutate.IndexMediaType(idx, types.OCIImageIndex)))
 }
 
-// manifestOver pushes blobs and returns a manifest that refers to them. The first blob is the config. The
-// manifest has unusual white space, which must be preserved.
-func manifestOver(t *testing.T, h *realHarbor, repo, more, mediaType string, blobs ...string) raw {
-	t.Helper()
-	var descs []string
-	for i, b := range blobs {
-		mt := types.MediaType(mediaType)
-		if i == 0 {
-			mt = "application/vnd.oci.empty.v1+json"
-		}
-		if err := remote.WriteLayer(h.reference(repo+":x").Context(), static.NewLayer([]byte(b), mt), h.auth()); err != nil {
-			t.Fatal(err)
-		}
-		descs = append(descs, fmt.Sprintf(`{"mediaType": %q, "digest": %q, "size": %d}`, mt, digestOf([]byte(b)), len(b)))
-	}
-	return raw{types.OCIManifestSchema1, fmt.Sprintf("{ \"schemaVersion\":2,\n\t\"mediaType\" : %q, %s \"config\": %s,\n\"layers\":[%s]\n}\n\n",
-		types.OCIManifestSchema1, more, descs[0], strings.Join(descs[1:], " ,"))}
-}
-
 func harborCosign(t *testing.T, p *pair) {
 	ref := p.repo("signed:1")
 	digest := p.a.push(ref, image(t, 1<<12, 1))
@@ -200,18 +111,6 @@ func harborCosign(t *testing.T, p *pair) {
 			t.Errorf("%s shows accessories %v, want %s", h.addr, got, sig.digest())
 		}
 	}
-}
-
-// accessories returns the manifests that Harbor shows as attached to another one.
-func (h *realHarbor) accessories(project, repo, digest string) (digests []string) {
-	h.t.Helper()
-	var list []struct{ Digest string }
-	h.api("GET", "/projects/"+project+"/repositories/"+escape(repo)+"/artifacts/"+digest+"/accessories", nil, &list)
-	for _, a := range list {
-		digests = append(digests, a.Digest)
-	}
-	slices.Sort(digests)
-	return digests
 }
 
 func harborReferrers(t *testing.T, p *pair) {

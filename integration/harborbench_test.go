@@ -2,11 +2,8 @@ package integration
 
 import (
 	"fmt"
-	"net/http"
 	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -148,37 +145,4 @@ func (p *pair) testbed(b *testing.B) testbed {
 		b: b, agents: []*site{p.hq, p.gd}, links: []*atomic.Int64{&p.hq.link.down},
 		source: access(p.a), targets: []registryAccess{access(p.b)},
 	}
-}
-
-// showsWithin waits until B shows a digest.
-func (p *pair) showsWithin(t testing.TB, limit time.Duration, ref, digest string) {
-	t.Helper()
-	within(t, limit, "B shows "+ref, func() error {
-		got, err := p.b.shown(ref)
-		if err == nil && got != digest {
-			err = fmt.Errorf("it shows %s", got)
-		}
-		return err
-	})
-}
-
-// replicate makes Harbor itself replicate the pushes in a project to another Harbor.
-func (h *realHarbor) replicate(project string, to *realHarbor) {
-	h.t.Helper()
-	header := h.api("POST", "/registries", map[string]any{
-		"name": project, "type": "harbor", "url": to.url, "insecure": true,
-		"credential": map[string]string{"type": "basic", "access_key": to.robotUser, "access_secret": to.robotPw},
-	}, nil, http.StatusCreated)
-	registry := strings.TrimPrefix(header.Get("Location"), "/api/v2.0")
-	h.t.Cleanup(func() { h.tidy("DELETE", registry) })
-	id, err := strconv.Atoi(registry[strings.LastIndexByte(registry, '/')+1:])
-	if err != nil {
-		h.t.Fatal(err)
-	}
-	header = h.api("POST", "/replication/policies", map[string]any{
-		"name": project, "enabled": true, "override": true, "dest_registry": map[string]int{"id": id}, "trigger": map[string]string{"type": "event_based"},
-		"filters": []map[string]string{{"type": "name", "value": project + "/**"}},
-	}, nil, http.StatusCreated)
-	policy := strings.TrimPrefix(header.Get("Location"), "/api/v2.0")
-	h.t.Cleanup(func() { h.tidy("DELETE", policy) })
 }

@@ -1,24 +1,14 @@
 package integration
 
 import (
-	"encoding/json"
 	"fmt"
 	"maps"
-	"net/http"
-	"os"
-	"os/exec"
-	"path"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
-
-	ggcr "github.com/google/go-containerregistry/pkg/v1"
-	"github.com/google/go-containerregistry/pkg/v1/remote"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // TestHarborCleanup: the agents work beside retention, garbage collection, a quota and immutable tags, at
@@ -61,17 +51,6 @@ func cleaningPair(t *testing.T, headquarters string) *pair {
 	)
 	p.hq, p.gd = sites["hq-a"], sites["gd-a"]
 	return p
-}
-
-// versions pushes v1 to vN, and returns their digests by tag. Retention compares whole seconds, so each gets its own.
-func (p *pair) versions(t *testing.T, repo string, n int) map[string]string {
-	digests := map[string]string{}
-	for i := 1; i <= n; i++ {
-		time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
-		tag := fmt.Sprint("v", i)
-		digests[tag] = p.a.push(p.repo(repo+":"+tag), image(t, 1<<12, 1))
-	}
-	return digests
 }
 
 // cleanupPropagated: the holds of deleted images do not displace the newest ones, and allow an undo.
@@ -261,53 +240,6 @@ func (p *pair) rulesAre(t *testing.T, state string, fix ...string) {
 	}
 }
 
-// purgeIs waits until where gives a purge one of some states at a site.
-func (p *pair) purgeIs(t *testing.T, ref, site string, states ...string) {
-	t.Helper()
-	eventually(t, fmt.Sprintf("the purge at %s is %v", site, states), func() error {
-		var w struct {
-			Sites []struct{ Site, Purge string }
-		}
-		out, err := p.hq.ask(&w, "where", "ref", ref)
-		for _, s := range w.Sites {
-			if s.Site == site && slices.Contains(states, s.Purge) {
-				return nil
-			}
-		}
-		return fmt.Errorf("%s (%v)", out, err)
-	})
-}
-
-// setUp runs "fanoutctl harbor setup" for a new account, and returns its notes.
-func (h *realHarbor) setUp() string {
-	h.t.Helper()
-	name, file := unique("agent"), filepath.Join(h.t.TempDir(), "password")
-	run := func(more ...string) []byte {
-		args := []string{"harbor", "setup", "--url", h.url, "--username", h.user, "--robot", name, "--registry-password-file", file}
-		cmd := exec.Command(filepath.Join(binaries, "fanoutctl"), append(args, more...)...)
-		cmd.Env, cmd.Stderr = append(os.Environ(), "FANOUT_HARBOR_PASSWORD="+h.secret), h.t.Output()
-		out, err := cmd.Output()
-		if err != nil {
-			h.t.Fatalf("harbor setup %v: %v", more, err)
-		}
-		return out
-	}
-	var doc struct {
-		Account struct{ Name string }
-		Notes   []string
-	}
-	if err := json.Unmarshal(run("-o", "json"), &doc); err != nil {
-		h.t.Fatal(err)
-	}
-	h.t.Cleanup(func() { run("--remove") })
-	password, err := os.ReadFile(file)
-	if err != nil {
-		h.t.Fatal(err)
-	}
-	h.robotUser, h.robotPw = doc.Account.Name, strings.TrimSpace(string(password))
-	return strings.Join(doc.Notes, "\n")
-}
-
 // retention returns a rule for all repositories. If it counts, it retains 3 images.
 func retention(template, decoration, tags string) map[string]any {
 	selector := func(decoration, pattern string) []map[string]string {
@@ -321,101 +253,4 @@ func retention(template, decoration, tags string) map[string]any {
 		rule["params"] = map[string]int{template: 3}
 	}
 	return rule
-}
-
-// retentionOf returns the number of a project, and that of its retention rules if it has any.
-func (h *realHarbor) retentionOf(project string) (id int64, rules string) {
-	h.t.Helper()
-	var p struct {
-		ID       int64 `json:"project_id"`
-		Metadata map[string]string
-	}
-	h.api("GET", "/projects/"+project, nil, &p)
-	return p.ID, p.Metadata["retention_id"]
-}
-
-// retain replaces the retention rules of a project. Only cleanUp runs them.
-func (h *realHarbor) retain(project string, rules ...map[string]any) {
-	h.t.Helper()
-	id, old := h.retentionOf(project)
-	policy := map[string]any{"algorithm": "or", "rules": rules, "scope": map[string]any{"level": "project", "ref": id},
-		"trigger": map[string]any{"kind": "Schedule", "settings": map[string]string{"cron": ""}}}
-	if old == "" {
-		h.api("POST", "/retentions", policy, nil)
-	} else {
-		h.api("PUT", "/retentions/"+old, policy, nil)
-	}
-}
-
-// cleanUp runs the retention rules of a project, and then garbage collection.
-func (h *realHarbor) cleanUp(project string) {
-	h.t.Helper()
-	_, rules := h.retentionOf(project)
-	executions := "/retentions/" + rules + "/executions"
-	h.api("POST", executions, map[string]bool{"dry_run": false}, nil)
-	eventually(h.t, "retention has run", func() error {
-		var newestFirst []struct{ Status string }
-		h.api("GET", executions, nil, &newestFirst)
-		return says(newestFirst[0].Status, "Success")
-	})
-	h.collect()
-}
-
-// collect runs garbage collection, with "delete untagged artifacts".
-func (h *realHarbor) collect() {
-	h.t.Helper()
-	header := h.api("POST", "/system/gc/schedule", map[string]any{"schedule": map[string]string{"type": "Manual"},
-		"parameters": map[string]any{"delete_untagged": true, "dry_run": false, "workers": 1}}, nil, http.StatusCreated)
-	eventually(h.t, "garbage collection has run", func() error {
-		var job struct {
-			Status string `json:"job_status"`
-		}
-		h.api("GET", "/system/gc/"+path.Base(header.Get("Location")), nil, &job)
-		return says(job.Status, "Success")
-	})
-}
-
-// pushTimes returns when each tag of a repository was pushed.
-func (h *realHarbor) pushTimes(project, repo string) map[string]string {
-	h.t.Helper()
-	var artifacts []struct {
-		Tags []struct {
-			Name   string
-			Pushed string `json:"push_time"`
-		}
-	}
-	h.api("GET", "/projects/"+project+"/repositories/"+escape(repo)+"/artifacts?page_size=100", nil, &artifacts)
-	times := map[string]string{}
-	for _, a := range artifacts {
-		for _, tag := range a.Tags {
-			times[tag.Name] = tag.Pushed
-		}
-	}
-	return times
-}
-
-// has waits until a repository has these tags and no others.
-func (h *realHarbor) has(project, repo string, tags ...string) {
-	h.t.Helper()
-	want := slices.Sorted(slices.Values(tags))
-	eventually(h.t, fmt.Sprintf("%s has %v in %s", h.addr, want, repo), func() error {
-		if got := h.pushTimes(project, repo); !slices.Equal(slices.Sorted(maps.Keys(got)), want) {
-			return fmt.Errorf("it has %v", got)
-		}
-		return nil
-	})
-}
-
-// hasLayerOf reports whether a repository serves the first layer of an image.
-func (h *realHarbor) hasLayerOf(repo string, img ggcr.Image) bool {
-	h.t.Helper()
-	m, err := img.Manifest()
-	if err != nil {
-		h.t.Fatal(err)
-	}
-	layer, err := remote.Layer(h.reference(repo).Context().Digest(m.Layers[0].Digest.String()), h.auth())
-	if err == nil {
-		_, err = layer.Size()
-	}
-	return err == nil
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/google/go-containerregistry/pkg/authn"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
-	"github.com/google/go-containerregistry/pkg/v1/validate"
 
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
@@ -133,15 +132,6 @@ func TestHarborPullAccounts(t *testing.T) {
 		loginRefused(t, "a pull with a revoked account", p.b.pull(ref, login))
 	}
 	behind(`["hq-a"]`)
-}
-
-// pull reads all of an image with a new token.
-func (h *realHarbor) pull(ref string, login authn.Authenticator) error {
-	img, err := remote.Image(h.reference(ref), remote.WithAuth(login))
-	if err != nil {
-		return err
-	}
-	return validate.Image(img)
 }
 
 // loginRefused checks that Harbor has refused something because of the login.

@@ -1,22 +1,15 @@
 package integration
 
 import (
-	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"path"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
-	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/types"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // TestHarborPullRules: rollouts into projects that refuse some pulls. It needs the Harbors of TestHarbor. It replaces the
@@ -73,62 +66,6 @@ func (h *realHarbor) scanner() *scanner {
 		h.tidy("DELETE", "/scanners/"+id)
 	})
 	return s
-}
-
-// keepPulling pulls the manifest of a ref again and again. The result stops that, and checks that no pull has failed
-// and that the ref showed these digests in this order.
-func (h *realHarbor) keepPulling(ref string) (saw func(digests ...string)) {
-	h.t.Helper()
-	puller, err := remote.NewPuller(h.auth(), remote.WithRetryStatusCodes())
-	if err != nil {
-		h.t.Fatal(err)
-	}
-	var seen []string
-	pulls, name := 0, h.reference(ref)
-	pull := func() {
-		pulls++
-		if d, err := puller.Get(context.Background(), name); err != nil {
-			h.t.Errorf("pull %d of %s fails: %v", pulls, ref, err)
-		} else if len(seen) == 0 || seen[len(seen)-1] != d.Digest.String() {
-			seen = append(seen, d.Digest.String())
-		}
-	}
-	pull()
-	ctx, cancel := context.WithCancel(context.Background())
-	var pulling sync.WaitGroup
-	pulling.Go(func() {
-		for tick := time.Tick(25 * time.Millisecond); ctx.Err() == nil; <-tick {
-			pull()
-		}
-	})
-	stop := func() { cancel(); pulling.Wait() }
-	h.t.Cleanup(stop)
-	return func(digests ...string) {
-		h.t.Helper()
-		stop()
-		pull()
-		h.t.Logf("%d pulls of %s", pulls, ref)
-		if fmt.Sprint(seen) != fmt.Sprint(digests) {
-			h.t.Errorf("the pulls got %v, want %v", seen, digests)
-		}
-	}
-}
-
-// stageAll gives the test's project a policy for staged delivery.
-func (p *pair) stageAll(t *testing.T) *promotion {
-	prom := promotionAt(t, p.hq)
-	prom.ask("policies", func(ctx context.Context, c adminv1.AdminServiceClient) error {
-		_, err := c.SetPolicies(ctx, &adminv1.SetPoliciesRequest{Policies: []*catalogv1.Policy{
-			{Name: "releases", Repositories: []string{p.project + "/**"}, Delivery: "staged"}}})
-		return err
-	})
-	return prom
-}
-
-// requires makes a project with settings.
-func (h *realHarbor) requires(project string, metadata map[string]string) {
-	h.t.Helper()
-	h.api("POST", "/projects", map[string]any{"project_name": project, "storage_limit": -1, "metadata": metadata}, nil, http.StatusCreated)
 }
 
 // harborScanRequired: nothing scans at B unless the agent asks for it. A rollout waits for that scan.

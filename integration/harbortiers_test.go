@@ -3,15 +3,11 @@ package integration
 import (
 	"fmt"
 	"os"
-	"slices"
-	"strings"
 	"testing"
-
-	"github.com/google/go-containerregistry/pkg/v1/remote"
 
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/view"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // harborsOrDoubles returns the two Harbors that the environment names, or else doubles of them. Both have an
@@ -69,38 +65,8 @@ func TestHarborTiers_Long(t *testing.T) {
 	}
 }
 
-// equal waits until the province and the city show refs, and compares all content below them.
-func (p *pair) equal(digests map[string]string) {
-	p.b.t.Helper()
-	for ref, digest := range digests {
-		p.b.holds(ref, digest)
-		shows(p.b.t, p.city, ref, digest)
-		p.hq.quiet(ref, digest)
-	}
-}
-
 // pushedSize is how large the layers of releases are together.
 const pushedSize = 3 * mib
-
-// releases pushes images with a common layer to two repositories, each under a new tag and under latest.
-func (p *pair) releases(t *testing.T, name string) (digests map[string]string) {
-	t.Helper()
-	shared := layer(t, mib)
-	digests = map[string]string{}
-	for _, ref := range []string{p.repo("web:latest"), p.repo("web:" + name), p.repo("team/api:" + name), p.repo("team/api:latest")} {
-		digests[ref] = p.a.push(ref, with(t, image(t, mib/2, 1), shared))
-	}
-	return digests
-}
-
-// once checks that blobs of this size crossed each of the two links once.
-func (p *pair) once(t *testing.T, size int64, do func()) {
-	t.Helper()
-	first, second := p.hq.link.down.Load(), p.gd.link.down.Load()
-	do()
-	between(t, "from headquarters to the province", p.hq.link.down.Load()-first, size, framed(size))
-	between(t, "from the province to the city", p.gd.link.down.Load()-second, size, framed(size))
-}
 
 func tiersCascade(t *testing.T, p *pair) {
 	p.once(t, pushedSize, func() { p.equal(p.releases(t, "1")) })
@@ -184,17 +150,4 @@ func tiersWaves(t *testing.T, p *pair) {
 	if err := gone(t, p.city, fresh); err != nil {
 		t.Errorf("the city after the rollback: %v", err)
 	}
-}
-
-// tags waits until the province's Harbor shows these tags in a repository, and a hold for staged content.
-func (p *pair) tags(repo string, want ...string) {
-	p.b.t.Helper()
-	eventually(p.b.t, "the province's tags", func() error {
-		all, err := remote.List(p.b.reference(p.repo(repo)).Context(), p.b.auth())
-		shown := slices.DeleteFunc(slices.Clone(all), func(tag string) bool { return strings.HasPrefix(tag, "fanout-hold.") })
-		if err == nil && (!slices.Equal(shown, want) || len(shown) == len(all)) {
-			err = fmt.Errorf("it shows tags %v, want %v and a hold", all, want)
-		}
-		return err
-	})
 }

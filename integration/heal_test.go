@@ -3,49 +3,12 @@ package integration
 import (
 	"encoding/json"
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
-
-// holds returns the directories of the holds in a site's embedded registry, which lists none of them: those in a
-// repository, and all private ones.
-func holds(t testing.TB, s *site, repo string) (dirs []string) {
-	t.Helper()
-	root := filepath.Join(s.dir, "registry")
-	if _, data, shared := strings.Cut(s.keys, "data: "); shared {
-		root = strings.Split(data, `"`)[1]
-	}
-	if s.own != nil {
-		root = s.own.Dir
-	}
-	if s.own == nil || !s.own.Distribution {
-		root = filepath.Join(root, "data")
-	}
-	for _, pattern := range []string{repo + "/_manifests/tags/fanout-hold.*", "fanout/held/_manifests/tags/*"} {
-		found, err := filepath.Glob(filepath.Join(root, "docker/registry/v2/repositories", pattern))
-		if err != nil {
-			t.Fatal(err)
-		}
-		dirs = append(dirs, found...)
-	}
-	return dirs
-}
-
-// document runs fanoutctl with -o json, which must succeed, and decodes its output.
-func (s *site) document(into any, args ...string) {
-	s.t.Helper()
-	out, code := s.ctl(append(args, "-o", "json")...)
-	if code != 0 {
-		s.t.Fatalf("fanoutctl %v: exit %d", args, code)
-	}
-	if err := json.Unmarshal(out, into); err != nil {
-		s.t.Fatalf("fanoutctl %v: %v: %s", args, err, out)
-	}
-}
 
 // TestUnpublishAndUndo: a deletion reaches every site, each site holds the deleted content, and undoing the
 // deletion transfers nothing.
@@ -188,17 +151,6 @@ func TestWaitsEnd(t *testing.T) {
 		t.Error(err)
 	}
 	shows(t, sites["rp-a"], "app/web:1", changed)
-}
-
-type conflictDoc struct {
-	Conflicts []struct {
-		Ref, Reason string
-		Winner, Now struct {
-			Digest, Site string
-			PushedAt     time.Time
-		}
-		Loser struct{ Digest, Site string }
-	}
 }
 
 // TestConflict_Long: two registries and a witness. A tag is pushed differently at both while one agent is down. All

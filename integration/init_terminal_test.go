@@ -5,22 +5,12 @@ import (
 	"math/rand/v2"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
-
-// initAtTerminal starts "fanoutctl init" in a shell, which says how the command ended and whether the terminal shows
-// what is typed.
-func (m *machine) initAtTerminal(home string) *typist {
-	args := append([]string{"-c", `trap : INT; "$@"; echo "exit $?"; stty -a`, "sh", filepath.Join(binaries, "fanoutctl"), "init"}, m.flags()...)
-	cmd := exec.Command("sh", args...)
-	cmd.Env = append(os.Environ(), "HOME="+home, "XDG_CONFIG_HOME=", "USER=alice")
-	return atTerminal(m.t, cmd)
-}
 
 // TestInit_AtATerminal: somebody answers the questions, for a Harbor and for a distribution registry. Ctrl-C leaves
 // nothing, and the password is never shown.

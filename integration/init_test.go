@@ -1,84 +1,18 @@
 package integration
 
 import (
-	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/google/go-containerregistry/pkg/name"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
-
-// machine is a loopback address of its own, on which fanout runs as on a new machine.
-type machine struct {
-	t    *testing.T
-	host string
-	dir  string
-	// installed is the directory of the programs, and the only one in PATH; without it, they are those of this test.
-	installed string
-}
-
-func (m *machine) command(ctx context.Context, program string, args ...string) *exec.Cmd {
-	if m.installed == "" {
-		return exec.CommandContext(ctx, filepath.Join(binaries, program), args...)
-	}
-	cmd := exec.CommandContext(ctx, filepath.Join(m.installed, program), args...)
-	cmd.Dir, cmd.Env = m.dir, []string{"PATH=" + m.installed}
-	return cmd
-}
-
-func (m *machine) flags() []string {
-	return []string{"--host", m.host, "--dir", filepath.Join(m.dir, "etc"), "--data-dir", filepath.Join(m.dir, "data")}
-}
-
-// run runs a program to its end.
-func (m *machine) run(home, program string, args ...string) (string, error) {
-	cmd := m.command(m.t.Context(), program, args...)
-	cmd.Env = append(cmd.Environ(), "HOME="+home, "XDG_CONFIG_HOME=", "USER=alice")
-	var errs bytes.Buffer
-	cmd.Stderr = &errs
-	out, err := cmd.Output()
-	if err != nil {
-		err = fmt.Errorf("%s %v: %w: %s", program, args, err, errs.String())
-	}
-	return string(out), err
-}
-
-// agent runs fanoutd until the test ends, or the returned function is called.
-func (m *machine) agent(args ...string) (end func()) {
-	ctx, stop := context.WithCancel(context.Background())
-	cmd := m.command(ctx, "fanoutd", args...)
-	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
-	var log bytes.Buffer
-	cmd.Stderr = &log
-	if err := cmd.Start(); err != nil {
-		m.t.Fatal(err)
-	}
-	end = sync.OnceFunc(func() {
-		stop()
-		_ = cmd.Wait()
-		if m.t.Failed() {
-			m.t.Logf("log of %s:\n%s", m.host, log.String())
-		}
-	})
-	m.t.Cleanup(end)
-	return end
-}
-
-// answers returns an error unless a registry without a login answers at an address.
-func answers(registry string) error {
-	return answersOK(http.DefaultClient, "http://"+registry+"/v2/")
-}
 
 // TestInit makes a tree of three sites with certificates, roles and signed records from nothing, with the six
 // commands of the README.

@@ -1,23 +1,13 @@
 package integration
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"strings"
 	"testing"
-
-	"github.com/google/go-containerregistry/pkg/crane"
-	ggcr "github.com/google/go-containerregistry/pkg/v1"
-	"github.com/google/go-containerregistry/pkg/v1/empty"
-	"github.com/google/go-containerregistry/pkg/v1/mutate"
 )
-
-// hqRegistry is headquarters' registry in README.md.
-const hqRegistry = "hq.example.com:5000"
 
 // readmeCommands returns the blocks of commands with which README.md installs fanout, without comments.
 func readmeCommands(t *testing.T) (blocks [][]string) {
@@ -58,103 +48,6 @@ func installSites(t *testing.T, net *cable, lines []string) (sites []*host) {
 	}
 	sites[0].prints("fanoutctl tree", "3 sites: 3 synced")
 	return sites
-}
-
-// prints waits until a line succeeds, and its output matches a pattern.
-func (h *host) prints(line, pattern string) {
-	h.t.Helper()
-	eventually(h.t, line+" prints "+pattern, func() error {
-		out, err := h.try(line)
-		if err == nil && !regexp.MustCompile(pattern).MatchString(out) {
-			err = fmt.Errorf("%s", out)
-		}
-		return err
-	})
-}
-
-// fails checks that a line fails with an error that matches a pattern.
-func (h *host) fails(line, pattern string) {
-	h.t.Helper()
-	if _, err := h.try(line); err == nil || !regexp.MustCompile(pattern).MatchString(err.Error()) {
-		h.t.Errorf("%s# %s: got %v, want an error with %s", h.name, line, err, pattern)
-	}
-}
-
-// withPodman lets the host run Podman, and resolve the names of the sites.
-func (h *host) withPodman() *host {
-	h.add("etc/hosts", "10.99.0.1 hq.example.com\n10.99.0.2 gd.example.com\n10.99.0.5 sz.example.com\n")
-	h.add("etc/passwd", "root:x:0:0::/root:/bin/sh\n")
-	h.add("etc/containers/policy.json", `{"default": [{"type": "insecureAcceptAnything"}]}`)
-	h.add("etc/containers/storage.conf", "[storage]\ndriver = 'vfs'\nrunroot = '/run/storage'\ngraphroot = '/var/lib/storage'\n")
-	h.add("etc/containers/containers.conf", "[engine]\nlock_type = 'file'\nevents_logger = 'none'\ncgroup_manager = 'cgroupfs'\n")
-	return h
-}
-
-// namedImage returns a small image that a runtime can unpack. Its only file has the name.
-func namedImage(t *testing.T, name string) ggcr.Image {
-	t.Helper()
-	layer, err := crane.Layer(map[string][]byte{"name": []byte(name)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	img, err := mutate.ConfigFile(empty.Image, &ggcr.ConfigFile{OS: "linux", Architecture: runtime.GOARCH, RootFS: ggcr.RootFS{Type: "layers"}})
-	if err == nil {
-		img, err = mutate.AppendLayers(img, layer)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	return img
-}
-
-// build gives the host's Podman a new image with headquarters' name, and returns that name.
-func (h *host) build(ref string) string {
-	h.t.Helper()
-	name := hqRegistry + "/" + ref
-	if err := crane.Save(namedImage(h.t, name), name, filepath.Join(h.dir, "root", "image.tar")); err != nil {
-		h.t.Fatal(err)
-	}
-	h.run("podman load -i image.tar")
-	return name
-}
-
-// The commands with which a node pulls. containerd sends a pull secret that only headquarters knows.
-const (
-	ctrPull    = "ctr images pull --snapshotter native --hosts-dir /etc/containerd/certs.d --user robot:secret "
-	podmanPull = "podman pull "
-)
-
-// pulls checks that containerd and Podman pull an image of headquarters, and removes it again.
-func (h *host) pulls(ref string) {
-	h.t.Helper()
-	for _, command := range []string{ctrPull, "ctr images rm --sync ", podmanPull, "podman rmi "} {
-		h.run(command + hqRegistry + "/" + ref)
-	}
-}
-
-// containerdConfig lets containerd pull for Kubernetes, on any file system.
-const containerdConfig = `version = 2
-disabled_plugins = ["io.containerd.internal.v1.opt"]
-[plugins."io.containerd.grpc.v1.cri".containerd]
-snapshotter = "native"
-[plugins."io.containerd.grpc.v1.cri".registry]
-config_path = "/etc/containerd/certs.d"
-`
-
-// passesCheck checks that "node check" sees containerd and Podman pull some names from a group, and leaves no image.
-func (h *host) passesCheck(group string, names ...string) {
-	h.t.Helper()
-	out := h.run("fanoutctl node check")
-	for _, program := range []string{"containerd", "podman"} {
-		for _, name := range names {
-			if !regexp.MustCompile(program + " +pull " + name + " +ok +comes from " + group + "\n").MatchString(out) {
-				h.t.Errorf("%s does not pull %s from %s:\n%s", program, name, group, out)
-			}
-		}
-	}
-	if left := h.run("ctr -n k8s.io images ls -q"); left != "" || strings.Contains(h.run("podman images"), "probe") {
-		h.t.Errorf("the check has left an image: %s", left)
-	}
 }
 
 // TestInstall_ReadmeOnHosts_Long follows README.md on separate hosts, with Podman in place of Docker. Its commands make three

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,8 +11,8 @@ import (
 
 	"google.golang.org/grpc"
 
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // gate is a link that can be closed and opened.
@@ -167,26 +165,6 @@ func groupSays(t testing.TB, s *site, words ...string) {
 		}
 		return fmt.Errorf("%s", out)
 	})
-}
-
-// resident returns how much memory a site's process uses, in bytes.
-func (s *site) resident() int64 {
-	s.t.Helper()
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.cmd.Process.Pid))
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	for line := range strings.Lines(string(status)) {
-		if rest, ok := strings.CutPrefix(line, "VmRSS:"); ok {
-			kib, err := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64)
-			if err != nil {
-				s.t.Fatal(err)
-			}
-			return kib << 10
-		}
-	}
-	s.t.Fatalf("no VmRSS: %s", status)
-	return 0
 }
 
 // TestParentSendsHugeMessages: a child refuses them, and its process does not grow. TestInvalidParent in pkg/agent

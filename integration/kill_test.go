@@ -1,10 +1,7 @@
 package integration
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -14,14 +11,10 @@ import (
 	"time"
 
 	ggcr "github.com/google/go-containerregistry/pkg/v1"
-	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
 
 // seedEnv repeats the random choices of a test that printed its seed.
 const seedEnv = "FANOUT_TEST_SEED"
-
-// largeAtOnce is how many large blobs an agent receives at the same time.
-const largeAtOnce = 4
 
 func seeded(t testing.TB) *rand.Rand {
 	t.Helper()
@@ -34,135 +27,6 @@ func seeded(t testing.TB) *rand.Rand {
 	}
 	t.Logf("to repeat the choices: %s=%d", seedEnv, seed)
 	return rand.New(rand.NewPCG(seed, 0))
-}
-
-// tryPush pushes an image until one of these registries has acknowledged it.
-func tryPush(t testing.TB, ref string, img ggcr.Image, at ...*site) error {
-	var err error
-	deadline := time.Now().Add(waitLimit)
-	for i := 0; time.Now().Before(deadline); i++ {
-		err = remote.Write(reference(t, at[i%len(at)], ref), img, remote.WithRetryBackoff(remote.Backoff{Duration: 50 * time.Millisecond, Steps: 2}))
-		if err == nil {
-			return nil
-		}
-	}
-	return fmt.Errorf("%s: no registry took it: %w", ref, err)
-}
-
-// pushes records what registries have acknowledged.
-type pushes struct {
-	t  testing.TB
-	wg sync.WaitGroup
-
-	mu    sync.Mutex
-	acked map[string]string // ref → digest
-	bytes int64             // of blobs
-}
-
-// push pushes an image in the background.
-func (p *pushes) push(ref string, img ggcr.Image, at ...*site) {
-	p.wg.Go(func() { p.now(ref, img, at...) })
-}
-
-func (p *pushes) now(ref string, img ggcr.Image, at ...*site) {
-	digest, err := img.Digest()
-	if err == nil {
-		err = tryPush(p.t, ref, img, at...)
-	}
-	m, merr := img.Manifest()
-	if err != nil || merr != nil {
-		p.t.Error(err, merr)
-		return
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.acked[ref] = digest.String()
-	for _, d := range append(slices.Clone(m.Layers), m.Config) {
-		p.bytes += d.Size
-	}
-}
-
-// neverOlder polls a ref at some sites until stop is called. It fails the test if a site shows an older
-// digest after a newer one.
-func neverOlder(t testing.TB, sites map[string]*site, ref string, order map[string]int) (stop func()) {
-	done := make(chan struct{})
-	var pollers sync.WaitGroup
-	for _, s := range sites {
-		r := reference(t, s, ref)
-		pollers.Go(func() {
-			newest := -1
-			for {
-				select {
-				case <-done:
-					return
-				case <-time.After(5 * time.Millisecond):
-				}
-				d, err := remote.Head(r, remote.WithRetryBackoff(remote.Backoff{Duration: 20 * time.Millisecond, Steps: 1}))
-				if err != nil {
-					continue // killed, or not there yet
-				}
-				at, known := order[d.Digest.String()]
-				if !known || at < newest {
-					t.Errorf("%s shows %s, push %d, after push %d", s.name, d.Digest, at, newest)
-					return
-				}
-				newest = at
-			}
-		})
-	}
-	return func() { close(done); pollers.Wait() }
-}
-
-// whole checks that a site shows a digest under a ref and has all content below it.
-func whole(t testing.TB, s *site, ref, digest string) {
-	t.Helper()
-	if err := head(t, s, ref, digest); err != nil {
-		t.Errorf("%s: %s: %v", s.name, ref, err)
-	}
-	intact(t, s, reference(t, s, ref).Context().RepositoryStr(), digest)
-}
-
-// intact reads a manifest and everything below it at a site, each blob once, and verifies the digests.
-func intact(t testing.TB, s *site, repo, digest string) {
-	t.Helper()
-	ref := repo + "@" + digest
-	d, err := remote.Get(reference(t, s, ref)) // it verifies the digest
-	if err != nil {
-		t.Errorf("%s: %s: %v", s.name, ref, err)
-		return
-	}
-	switch {
-	case d.MediaType.IsIndex():
-		var index ggcr.IndexManifest
-		if err := json.Unmarshal(d.Manifest, &index); err != nil {
-			t.Fatal(err)
-		}
-		for _, child := range index.Manifests {
-			intact(t, s, repo, child.Digest.String())
-		}
-	case d.MediaType.IsImage():
-		img, err := d.Image()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := img.RawConfigFile(); err != nil { // it verifies the digest
-			t.Errorf("%s: config of %s: %v", s.name, ref, err)
-		}
-		layers, err := img.Layers()
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, l := range layers {
-			content, err := l.Compressed()
-			if err == nil {
-				_, err = io.Copy(io.Discard, content) // likewise, at the end
-				err = errors.Join(err, content.Close())
-			}
-			if err != nil {
-				t.Errorf("%s: layer of %s: %v", s.name, ref, err)
-			}
-		}
-	}
 }
 
 // victim is a process that is killed and started again.

@@ -7,17 +7,6 @@ import (
 	"time"
 )
 
-// clockBound is the minimum difference between the times of two pushes that lets agents order them by time.
-const clockBound = 2 * time.Second
-
-// signal sends a signal to the agent.
-func (s *site) signal(sig syscall.Signal) {
-	s.t.Helper()
-	if err := s.cmd.Process.Signal(sig); err != nil {
-		s.t.Fatal(err)
-	}
-}
-
 // TestLaterPushWins_Long: a tag is pushed at one master and then at the other. All registries end with the later
 // push, and no conflict is listed. That also holds if the second push comes right after the first was
 // delivered, and if either master couldn't learn about the push at the other.
@@ -71,13 +60,4 @@ func TestLaterPushWins_Long(t *testing.T) {
 			})
 		}
 	}
-}
-
-// published waits until a master's catalog has what was pushed.
-func (m *masters) published(at *site, ref string) {
-	m.t.Helper()
-	eventually(m.t, ref+" is published", func() error {
-		out, _ := at.ask(nil, "images", "repository", "app/web")
-		return says(string(out), m.expected[ref])
-	})
 }

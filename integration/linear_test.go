@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,7 +17,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 var (
@@ -227,13 +226,4 @@ func inRows(history []porcupine.Operation) []porcupine.Operation {
 		}
 	}
 	return history
-}
-
-// keepLog writes the agent's complete log to the directory of `go test -artifacts`.
-func (s *site) keepLog() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if err := os.WriteFile(filepath.Join(s.t.ArtifactDir(), s.name+".log"), s.log.Bytes(), 0o600); err != nil {
-		s.t.Error(err)
-	}
 }

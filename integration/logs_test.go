@@ -1,8 +1,6 @@
 package integration
 
 import (
-	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -21,47 +19,6 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
-
-// checkLog checks that each line of an agent's log is as docs/reference/telemetry.md says: JSON, with the keys that
-// every line has, and no key twice. So a panic, or a library that does not use the log, fails the test.
-func checkLog(t testing.TB, name string, log []byte) {
-	t.Helper()
-	for line := range bytes.Lines(log) {
-		if err := checkLine(line); err != nil {
-			t.Errorf("%s logged a line that is none (%v): %.2000s", name, err, line)
-			return
-		}
-	}
-}
-
-func checkLine(line []byte) error {
-	keys := map[string]bool{}
-	dec := json.NewDecoder(bytes.NewReader(line))
-	if tok, err := dec.Token(); err != nil || tok != json.Delim('{') {
-		return errors.New("it is not a JSON object")
-	}
-	for dec.More() {
-		tok, err := dec.Token()
-		if err != nil {
-			return err
-		}
-		key := tok.(string)
-		if keys[key] {
-			return fmt.Errorf("the key %q is there twice", key)
-		}
-		keys[key] = true
-		var value json.RawMessage
-		if err := dec.Decode(&value); err != nil {
-			return fmt.Errorf("%s: %w", key, err)
-		}
-	}
-	for _, key := range []string{"time", "level", "msg"} {
-		if !keys[key] {
-			return fmt.Errorf("it has no %q", key)
-		}
-	}
-	return nil
-}
 
 func TestCheckLine(t *testing.T) {
 	good := `{"time":"2026-01-01T00:00:00Z","level":"INFO","msg":"m","site":"a","nested":{"site":"b"}}`
@@ -193,11 +150,4 @@ func TestNothingSecretIsSaid(t *testing.T) {
 			}
 		}
 	}
-}
-
-// logged reports whether the log has a line with a message.
-func (s *site) logged(message string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return bytes.Contains(s.log.Bytes(), []byte(`"msg":"`+message+`"`))
 }

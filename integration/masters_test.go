@@ -2,87 +2,11 @@ package integration
 
 import (
 	"encoding/json"
-	"fmt"
 	"net/http"
 	"testing"
 
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
-
-// masters is a headquarters of two registries, each with an agent, with or without a witness, and a province
-// below.
-type masters struct {
-	t        *testing.T
-	a, b, w  *site // w is nil if there is no witness
-	gd       *site
-	expected map[string]string // what all registries should show: ref → digest
-}
-
-const witnessRegistry = "registry: {type: none}\n"
-
-func startMasters(t *testing.T, witness bool, more ...spec) (*masters, map[string]*site) {
-	t.Helper()
-	specs := []spec{{name: "hq-a", group: "hq", registry: true}, {name: "hq-b", group: "hq", registry: true}, {name: "gd-a", group: "hq/gd"}}
-	if witness {
-		specs = append(specs, spec{name: "hq-w", group: "hq", extra: witnessRegistry})
-	}
-	sites := start(t, append(specs, more...)...)
-	return mastersOf(t, sites), sites
-}
-
-// mastersOf returns the masters of a running fabric.
-func mastersOf(t *testing.T, sites map[string]*site) *masters {
-	return &masters{t: t, a: sites["hq-a"], b: sites["hq-b"], w: sites["hq-w"], gd: sites["gd-a"], expected: map[string]string{}}
-}
-
-// other is the other master.
-func (m *masters) other(s *site) *site {
-	if s == m.a {
-		return m.b
-	}
-	return m.a
-}
-
-// push pushes a new image at a master and expects it everywhere from then on.
-func (m *masters) push(at *site, ref string) {
-	m.t.Helper()
-	m.expected[ref] = push(m.t, at, ref, image(m.t, 32<<10, 1))
-}
-
-// lead makes a master root of headquarters.
-func (m *masters) lead(s *site) {
-	m.t.Helper()
-	eventually(m.t, s.name+" leads", func() error {
-		if now := s.leads(); now == s.name {
-			return nil
-		}
-		out, _ := s.ctl("member", "lead", s.name)
-		return fmt.Errorf("%s", out)
-	})
-}
-
-// equal waits until these sites show everything that was pushed, and checks that all content is there.
-func (m *masters) equal(sites ...*site) {
-	m.t.Helper()
-	for _, s := range sites {
-		for ref, digest := range m.expected {
-			eventually(m.t, s.name+" shows "+ref, func() error { return head(m.t, s, ref, digest) })
-		}
-	}
-}
-
-// peace checks that no conflict is listed after all agents have checked what was pushed.
-func (m *masters) peace() {
-	m.t.Helper()
-	for ref, digest := range m.expected {
-		m.a.quiet(ref, digest)
-	}
-	var doc conflictDoc
-	m.b.document(&doc, "conflicts")
-	if len(doc.Conflicts) != 0 {
-		m.t.Errorf("conflicts are listed: %+v", doc)
-	}
-}
 
 // TestTwoMastersWithoutAWitness_Long: a group of two reports which failures it can't survive, and that is true:
 // while one agent is down, the registries work, but nothing is published.

@@ -1,10 +1,7 @@
 package integration
 
 import (
-	"encoding/json"
 	"fmt"
-	"io"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,98 +9,6 @@ import (
 	"testing"
 	"time"
 )
-
-// memberInfo is a line of `member list`.
-type memberInfo struct {
-	Site, ID, Role, State string
-	Voter                 bool
-}
-
-// memberList returns the members of a site's group by name.
-func (s *site) memberList() (map[string]memberInfo, error) {
-	s.t.Helper()
-	out, code := s.ctl("member", "list", "-o", "json", "--timeout", "5s")
-	if code != 0 {
-		return nil, fmt.Errorf("member list: exit %d", code)
-	}
-	var doc struct{ Members []memberInfo }
-	if err := json.Unmarshal(out, &doc); err != nil {
-		s.t.Fatalf("member list -o json: %v: %s", err, out)
-	}
-	list := map[string]memberInfo{}
-	for _, m := range doc.Members {
-		list[m.Site] = m
-	}
-	return list, nil
-}
-
-// vote waits until exactly these sites are members, and each has a vote.
-func vote(t testing.TB, at *site, names ...string) {
-	t.Helper()
-	eventually(t, fmt.Sprint("members with a vote: ", names), func() error {
-		list, err := at.memberList()
-		if err != nil {
-			return err
-		}
-		for _, name := range names {
-			if !list[name].Voter || list[name].State == "unreachable" {
-				return fmt.Errorf("%v", list)
-			}
-		}
-		if len(list) != len(names) {
-			return fmt.Errorf("%v", list)
-		}
-		return nil
-	})
-}
-
-// does runs fanoutctl, which must succeed.
-func (s *site) does(args ...string) string {
-	s.t.Helper()
-	out, code := s.ctl(args...)
-	if code != 0 {
-		s.t.Fatalf("fanoutctl %s: exit %d", strings.Join(args, " "), code)
-	}
-	return string(out)
-}
-
-// leads returns the name of the root.
-func (s *site) leads() string {
-	list, err := s.memberList()
-	if err != nil {
-		return ""
-	}
-	for name, m := range list {
-		if m.Role == "root" {
-			return name
-		}
-	}
-	return ""
-}
-
-// saysRemoved waits until an agent reports that it was removed, in its log and at /readyz.
-func (s *site) saysRemoved() {
-	s.t.Helper()
-	const words = "this site was removed from group"
-	eventually(s.t, s.name+" says that it was removed", func() error {
-		resp, err := http.Get("http://" + s.http + "/readyz?verbose")
-		if err != nil {
-			return err
-		}
-		defer resp.Body.Close()
-		body, _ := io.ReadAll(resp.Body)
-		s.mu.Lock()
-		log := s.log.String()
-		s.mu.Unlock()
-		if resp.StatusCode != http.StatusServiceUnavailable || !strings.Contains(string(body), words) || !strings.Contains(log, words) {
-			return fmt.Errorf("%s", body)
-		}
-		return nil
-	})
-	if _, code := s.ctl("tree"); code != 1 {
-		s.t.Errorf("tree at %s: exit %d", s.name, code)
-	}
-}
 
 // newcomer configures another member of a group, whose file lists itself and others.
 func newcomer(t testing.TB, name string, lists ...*site) *site {

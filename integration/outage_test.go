@@ -77,32 +77,6 @@ func TestLargeLayerThroughThreeTiers_Long(t *testing.T) {
 		pushed.Sub(begin).Round(time.Millisecond), arrived.Sub(pushed).Round(time.Millisecond), time.Since(arrived).Round(time.Millisecond), sites["gd-a"].peak()/mib)
 }
 
-// term returns the term of the site's group.
-func (s *site) term() (term uint64) {
-	s.t.Helper()
-	s.waitReady()
-	eventually(s.t, "the group has a root", func() error {
-		var tree struct {
-			Groups []struct {
-				Group, Root string
-				Term        uint64
-			}
-		}
-		out, err := s.ask(&tree, "tree", "group", s.group)
-		if err != nil {
-			return err
-		}
-		for _, g := range tree.Groups {
-			if g.Group == s.group && g.Root != "" {
-				term = g.Term
-				return nil
-			}
-		}
-		return fmt.Errorf("%s", out)
-	})
-	return term
-}
-
 // TestRootSurvivesAShortStall: while one member is down, another one stalls for less than the election
 // timeout. That causes no election.
 func TestRootSurvivesAShortStall(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 	"testing"
 
 	"github.com/google/go-containerregistry/pkg/name"
-	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/layout"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/validate"
@@ -161,16 +161,6 @@ func checkPackages(t *testing.T, dist string) {
 			}
 		}
 	}
-}
-
-// oneFile returns the one file that matches a pattern.
-func oneFile(t *testing.T, pattern string) string {
-	t.Helper()
-	found, err := filepath.Glob(pattern)
-	if err != nil || len(found) != 1 {
-		t.Fatalf("%s: %q, %v; want one file", pattern, found, err)
-	}
-	return found[0]
 }
 
 // openRPM returns the architecture and the files of a package for Red Hat. It has a lead of 96 bytes, a header with

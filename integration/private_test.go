@@ -2,22 +2,16 @@ package integration
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/base64"
-	"encoding/pem"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
-	"net/http/httptest"
 	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/google/go-containerregistry/pkg/authn"
 	"github.com/google/go-containerregistry/pkg/crane"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
 	"google.golang.org/grpc"
@@ -103,9 +97,6 @@ func TestPrivateImages_OnHosts_Long(t *testing.T) {
 	}
 }
 
-// pullLogin is a pull secret. The zero value is none.
-type pullLogin struct{ name, secret string }
-
 // closedTree has headquarters beside a Harbor, and two provinces with one city each. All of them require a login for
 // private projects.
 type closedTree struct {
@@ -185,53 +176,6 @@ func (tree *closedTree) setSecret(command string, login pullLogin) {
 func (tree *closedTree) confirms() {
 	tree.hq.t.Helper()
 	tree.hq.prints("fanoutctl pull-account list -o json", `"behind": \[\]`)
-}
-
-// harborCA is the file at headquarters with the CA of its Harbor.
-const harborCA = "/etc/harbor/ca.crt"
-
-// serveHarbor serves a Harbor at hqRegistry in the host's network. It has no robot account yet.
-func (h *host) serveHarbor() *harbortest.Harbor {
-	h.t.Helper()
-	harbor := harbortest.New(harbortest.Config{NoAccount: true, HookTransport: transportIn(h.pid)})
-	server := &httptest.Server{Config: &http.Server{Handler: harbor}}
-	err := callIn(h.pid, func() (err error) {
-		server.Listener, err = net.Listen("tcp", "10.99.0.1:5000")
-		return err
-	})
-	if err != nil {
-		h.t.Fatal(err)
-	}
-	server.StartTLS() // its certificate is for *.example.com
-	h.t.Cleanup(func() {
-		harbor.Close()
-		server.Close()
-	})
-	h.add(harborCA, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})))
-	return harbor
-}
-
-// clientOf returns the options with which crane connects from the host to the registry of another one. ca is a file there.
-func (h *host) clientOf(server *host, ca string, login pullLogin) []crane.Option {
-	h.t.Helper()
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM([]byte(server.run("cat " + ca)))
-	address := regexp.MustCompile(`10\.99\.0\.\d+`).FindString(server.run("ip -4 address show eth0")) + ":5000"
-	dial := func(ctx context.Context, network, _ string) (net.Conn, error) {
-		return transportIn(h.pid).DialContext(ctx, network, address)
-	}
-	return []crane.Option{
-		crane.WithAuth(&authn.Basic{Username: login.name, Password: login.secret}),
-		crane.WithTransport(&http.Transport{DialContext: dial, TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}),
-	}
-}
-
-// startAgent leaves a line running, and writes the ID of its process to the file agent.pid.
-func (h *host) startAgent(line string) {
-	h.t.Helper()
-	h.run("rm -f agent.sh")
-	h.add("root/agent.sh", "echo $$ > agent.pid\nexec "+strings.TrimSpace(line)+"\n")
-	h.leave("sh agent.sh")
 }
 
 // city is a site with an embedded registry, and a node that pulls from it.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // unsteady builds an agent whose clock can be set wrong: it adds the duration in the file clock, beside its
@@ -69,18 +69,6 @@ func wrongTime() time.Time {
 		t.Fatalf("%v: %s", err, out)
 	}
 	return binary
-}
-
-// wrong sets an agent's clock wrong.
-func (s *site) wrong(off time.Duration) {
-	s.t.Helper()
-	name := filepath.Join(s.dir, "clock")
-	if err := os.WriteFile(name+".new", []byte(off.String()), 0o600); err != nil {
-		s.t.Fatal(err)
-	}
-	if err := os.Rename(name+".new", name); err != nil {
-		s.t.Fatal(err)
-	}
 }
 
 // TestPromote_ClockOfARoot_Long: the clock of headquarters' root jumps a day ahead in the middle of a wave, and

@@ -3,73 +3,12 @@ package integration
 import (
 	"context"
 	"fmt"
-	"slices"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// orderly asks all members of headquarters for the rollout until the test ends. It fails the test if a member
-// ever reports two open waves, or a released group in a wave that is not open.
-func (p *promotion) orderly() {
-	ctx, cancel := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	asked := make([]int, len(p.hq))
-	for i, s := range p.hq {
-		c, id := s.admin(), p.id
-		wg.Go(func() {
-			for ctx.Err() == nil {
-				r, _ := rollout(ctx, c, id)
-				if r != nil {
-					asked[i]++
-					if err := wavesInOrder(r); err != nil {
-						p.t.Errorf("%s says: %v", s.name, err)
-						return
-					}
-				}
-				select {
-				case <-ctx.Done():
-				case <-time.After(50 * time.Millisecond):
-				}
-			}
-		})
-	}
-	p.t.Cleanup(func() {
-		cancel()
-		wg.Wait()
-		if slices.Max(asked) < 20 {
-			p.t.Errorf("the members answered %v times: too seldom to have seen anything", asked)
-		}
-	})
-}
-
-// wavesInOrder returns an error if a rollout's waves or groups are out of order.
-func wavesInOrder(r *catalogv1.Rollout) error {
-	var open []string
-	for _, w := range r.GetWaves() {
-		if w.GetOpened() != nil && w.GetClosed() == nil {
-			open = append(open, w.GetName())
-		}
-	}
-	if len(open) > 1 {
-		return fmt.Errorf("open are %v", open)
-	}
-	for _, g := range r.GetGroups() {
-		w := r.GetWaves()[g.GetWave()]
-		switch {
-		case g.GetReleased() == nil:
-		case w.GetOpened() == nil:
-			return fmt.Errorf("%s was released, and wave %s has not opened", g.GetGroup(), w.GetName())
-		case g.GetReleased().AsTime().Before(w.GetOpened().AsTime()):
-			return fmt.Errorf("%s was released at %v, and wave %s opened at %v", g.GetGroup(), g.GetReleased().AsTime(), w.GetName(), w.GetOpened().AsTime())
-		}
-	}
-	return nil
-}
 
 // TestPromote_RootKilledInEachPhase_Long: the root of headquarters is killed during the request for a promotion,
 // and then in every phase in which a rollout can be. Each time the rollout continues where it was, no wave

@@ -1,110 +1,14 @@
 package integration
 
 import (
-	"bytes"
 	"fmt"
-	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
-
-	"github.com/creack/pty"
 
 	"github.com/fanout-io/fanout/pkg/view"
 )
-
-// typist is fanoutctl in its own terminal, with what a user types and sees there.
-type typist struct {
-	t    *testing.T
-	cmd  *exec.Cmd
-	tty  *os.File
-	mu   sync.Mutex
-	seen bytes.Buffer
-	read chan struct{}
-}
-
-func (s *site) keyboard(args ...string) *typist {
-	s.t.Helper()
-	return atTerminal(s.t.(*testing.T), exec.Command(filepath.Join(binaries, "fanoutctl"), append([]string{"--server", s.fabric}, args...)...))
-}
-
-// atTerminal starts a command in a terminal of its own.
-func atTerminal(t *testing.T, cmd *exec.Cmd) *typist {
-	t.Helper()
-	k := &typist{t: t, cmd: cmd, read: make(chan struct{})}
-	if cmd.Env == nil {
-		cmd.Env = os.Environ()
-	}
-	cmd.Env = append(cmd.Env, "TERM=xterm-256color")
-	tty, err := pty.StartWithSize(k.cmd, &pty.Winsize{Rows: 50, Cols: 160})
-	if err != nil {
-		t.Fatal(err)
-	}
-	k.tty = tty
-	t.Cleanup(func() { _ = k.cmd.Process.Kill(); _ = tty.Close() })
-	go func() {
-		defer close(k.read)
-		buf := make([]byte, 4096)
-		for {
-			n, err := tty.Read(buf)
-			k.mu.Lock()
-			k.seen.Write(buf[:n])
-			k.mu.Unlock()
-			if err != nil {
-				return // EIO, when no process has the terminal open any more
-			}
-		}
-	}()
-	return k
-}
-
-func (k *typist) screen() string {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.seen.String()
-}
-
-// types waits for a question, and types the answer.
-func (k *typist) types(question, answer string) {
-	k.t.Helper()
-	eventually(k.t, "it asks", func() error { return says(k.screen(), question) })
-	if _, err := io.WriteString(k.tty, answer); err != nil {
-		k.t.Fatal(err)
-	}
-}
-
-// hides waits until the terminal does not show what is typed.
-func (k *typist) hides() {
-	k.t.Helper()
-	eventually(k.t, "the terminal shows nothing that is typed", func() error {
-		stty := exec.Command("stty", "-a")
-		stty.Stdin = k.tty
-		out, err := stty.Output()
-		if err != nil {
-			return err
-		}
-		return says(string(out), " -echo ")
-	})
-}
-
-// asked waits for a question, types the answer, and returns everything that was shown, with the exit code.
-func (k *typist) asked(question, answer string) (string, int) {
-	k.t.Helper()
-	k.types(question, answer)
-	eventually(k.t, "it ends", func() error {
-		select {
-		case <-k.read:
-			return nil
-		default:
-			return fmt.Errorf("the screen: %s", k.screen())
-		}
-	})
-	_ = k.cmd.Wait() // the exit code shows the result
-	return k.screen(), k.cmd.ProcessState.ExitCode()
-}
 
 // TestPromote_AtATerminal: a release manager works in a terminal. The preflight is shown, followed by a
 // question, and only yes starts the rollout. After that, skip, retry, approve, reject, abort and rollback are

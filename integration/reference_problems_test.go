@@ -1,9 +1,7 @@
 package integration
 
 import (
-	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"regexp"
 	"slices"
@@ -11,8 +9,6 @@ import (
 	"testing"
 
 	"go.yaml.in/yaml/v3"
-
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // TestReferenceProblems_Long: the tree that the manual builds has no problem, and then one for each machine that is off.
@@ -72,37 +68,4 @@ func (m *siteHost) listMembers() {
 	m.end("TERM")
 	m.start(startAgent)
 	m.prints(startAgent+" --ready", "")
-}
-
-// hasNoWarnings waits until no check of doctor warns or fails.
-func (h *host) hasNoWarnings() {
-	h.t.Helper()
-	eventually(h.t, "doctor at "+h.name+" has no warnings", func() error {
-		out, err := h.try("fanoutctl doctor")
-		if warnings := regexp.MustCompile(`.*  warn  .*`).FindAllString(out, -1); warnings != nil {
-			return fmt.Errorf("it has %q", warnings)
-		}
-		return err
-	})
-}
-
-// hasProblems waits until status lists one problem for each of the sorted sites, and no other.
-func (h *host) hasProblems(sites ...string) {
-	h.t.Helper()
-	within(h.t, 2*waitLimit, fmt.Sprint("status at ", h.name, " has problems of ", sites), func() error {
-		out, exit := h.try("fanoutctl status -o json") // it exits with 3 if there are problems
-		var status view.Status
-		if err := json.Unmarshal([]byte(out), &status); err != nil {
-			return fmt.Errorf("%w: %w", err, exit)
-		}
-		var got []string
-		for _, p := range status.Problems {
-			got = append(got, p.Subject.Site)
-		}
-		slices.Sort(got)
-		if !slices.Equal(got, sites) {
-			return fmt.Errorf("the problems are %+v", status.Problems)
-		}
-		return nil
-	})
 }

@@ -1,11 +1,7 @@
 package integration
 
 import (
-	"errors"
-	"fmt"
-	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -71,41 +67,4 @@ func TestRolloutsPage(t *testing.T) {
 	if typed == 0 {
 		t.Error("no command was found")
 	}
-}
-
-// types starts a line of a shell in a terminal on the machine of an agent.
-func (s *site) types(dir, line string) *typist {
-	s.t.Helper()
-	if _, err := exec.LookPath("jq"); err != nil {
-		line, _, _ = strings.Cut(line, " | jq ")
-	}
-	cmd := exec.Command("sh", "-c", line)
-	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "PATH="+binaries+":"+os.Getenv("PATH"), "FANOUT_SERVER="+s.fabric)
-	return atTerminal(s.t.(*testing.T), cmd)
-}
-
-// confirmed says yes to each question, and returns everything that was shown, with the exit code.
-func (k *typist) confirmed() (string, int) {
-	k.t.Helper()
-	answers := 0
-	eventually(k.t, "it ends", func() error {
-		if strings.Count(k.screen(), "[y/N] ") > answers {
-			answers++
-			if _, err := io.WriteString(k.tty, "y\n"); err != nil {
-				return err
-			}
-		}
-		select {
-		case <-k.read:
-			return nil
-		default:
-			return fmt.Errorf("the screen: %s", k.screen())
-		}
-	})
-	err := k.cmd.Wait()
-	if exit := (*exec.ExitError)(nil); err != nil && !errors.As(err, &exit) {
-		k.t.Fatal(err)
-	}
-	return k.screen(), k.cmd.ProcessState.ExitCode()
 }

@@ -1,56 +1,11 @@
 package integration
 
 import (
-	"cmp"
 	"encoding/json"
-	"fmt"
-	"os"
-	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
-
-// dataFile returns the file in which a site's registry stores the content of a digest.
-func (s *site) dataFile(digest string) string {
-	word := strings.TrimPrefix(digest, "sha256:")
-	dir := cmp.Or(s.registryDir, filepath.Join(s.dir, "registry"))
-	return filepath.Join(dir, "data", "docker", "registry", "v2", "blobs", "sha256", word[:2], word, "data")
-}
-
-// lose removes the content of a digest without the registry's knowledge.
-func (s *site) lose(digest string) {
-	s.t.Helper()
-	if err := os.Remove(s.dataFile(digest)); err != nil {
-		s.t.Fatal(err)
-	}
-}
-
-// flip changes one bit in the middle of the content of a digest.
-func (s *site) flip(digest string) {
-	s.t.Helper()
-	b, err := os.ReadFile(s.dataFile(digest))
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	b[len(b)/2] ^= 1
-	if err := os.WriteFile(s.dataFile(digest), b, 0o600); err != nil {
-		s.t.Fatal(err)
-	}
-}
-
-// intact returns an error if the content of a digest is missing or damaged.
-func (s *site) intact(digest string) error {
-	b, err := os.ReadFile(s.dataFile(digest))
-	if err != nil {
-		return err
-	}
-	if got := digestOf(b); got != digest {
-		return fmt.Errorf("the bytes of %s have the digest %s", digest, got)
-	}
-	return nil
-}
 
 // TestLostManifestIsNoDeletion_Long: headquarters propagates deletions, and one of its registries loses the
 // manifest of a tag. That is damage, so nothing is deleted anywhere.

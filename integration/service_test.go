@@ -1,29 +1,8 @@
 package integration
 
 import (
-	"os"
-	"os/exec"
-	"path/filepath"
 	"testing"
 )
-
-// packagedHost adds a host with the real systemd, which has installed /root/fanout.deb.
-func (c *cable) packagedHost(name string) *host {
-	c.t.Helper()
-	for _, program := range []string{"dpkg-deb", "/lib/systemd/systemd"} {
-		if _, err := exec.LookPath(program); err != nil {
-			c.t.Skipf("this test needs %s", program)
-		}
-	}
-	h := c.systemdHost(name)
-	deb, err := os.ReadFile(oneFile(c.t, filepath.Join(quickPackage(c.t, "1"), "*.deb")))
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	h.add("root/fanout.deb", string(deb))
-	h.run("dpkg --install fanout.deb")
-	return h
-}
 
 // TestPackages_CheckBeforeRestart_Long: an upgrade restarts the agent only with a configuration that the service accepts.
 func TestPackages_CheckBeforeRestart_Long(t *testing.T) {

@@ -23,14 +23,6 @@ func sharing(t testing.TB, word string) string {
 
 const noRegistry = "registry: {type: none}\n"
 
-// received returns how many bytes of blobs a site has got from others.
-func (s *site) received() float64 {
-	s.t.Helper()
-	upstream, _ := s.findMetric(`fanout_transfer_received_bytes_total{source="upstream"}`)
-	member, _ := s.findMetric(`fanout_transfer_received_bytes_total{source="fellow"}`)
-	return upstream + member
-}
-
 // TestSharedStorage_Long: two registries share a storage. One of them fetches each blob once, and the other one
 // finds it there. The same holds for a deletion, its undoing and a repair.
 func TestSharedStorage_Long(t *testing.T) {

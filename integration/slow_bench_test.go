@@ -2,7 +2,6 @@ package integration
 
 import (
 	"bytes"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -13,12 +12,6 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/crane"
 	ggcr "github.com/google/go-containerregistry/pkg/v1"
-)
-
-var (
-	slowTime       = flag.Duration("slow.time", 2*time.Minute, "BenchmarkSlowLinks: how long each link needs for its image")
-	slowCongestion = flag.String("slow.congestion", "cubic", "BenchmarkSlowLinks: the congestion control of headquarters")
-	slowPrograms   = flag.String("slow.programs", "", "BenchmarkSlowLinks: a directory with another fanoutd")
 )
 
 // BenchmarkSlowLinks delivers an image over the kernel's TCP, through a router with a rate and a queue. All links run

@@ -2,7 +2,6 @@ package integration
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -169,36 +168,4 @@ func (r *run) contents() {
 	}
 	wg.Wait()
 	r.t.Logf("%.1f MiB were read and have the right SHA-256", float64(total)/mib)
-}
-
-// prove reads a manifest and everything below it that was not read in its repository yet, and verifies it.
-func (s *site) prove(ref, digest string, proved map[string]bool) (n int64, err error) {
-	repo, _, _ := strings.Cut(ref, ":")
-	if proved[repo+digest] {
-		return 0, nil
-	}
-	body, _, err := s.read(repo, "manifests", digest)
-	if err != nil {
-		return 0, err
-	}
-	var m struct {
-		Config struct{ Digest string }
-		Layers []struct{ Digest string }
-	}
-	if err := json.Unmarshal(body, &m); err != nil {
-		return 0, err
-	}
-	for _, d := range append(m.Layers, m.Config) {
-		if proved[repo+d.Digest] {
-			continue
-		}
-		body, _, err := s.read(repo, "blobs", d.Digest)
-		if err != nil {
-			return n, err
-		}
-		proved[repo+d.Digest] = true
-		n += int64(len(body))
-	}
-	proved[repo+digest] = true
-	return n, nil
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -15,34 +14,6 @@ import (
 	"github.com/google/go-containerregistry/pkg/authn"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
-
-// authority creates a certificate authority with fanoutctl, like a user. issue returns the configuration for
-// a site's certificate.
-func authority(t testing.TB) (issue func(args ...string) string) {
-	t.Helper()
-	return authorityIn(t, filepath.Join(t.TempDir(), "ca"))
-}
-
-// authorityIn is authority in a given directory.
-func authorityIn(t testing.TB, ca string) (issue func(args ...string) string) {
-	t.Helper()
-	ctl := func(args ...string) {
-		t.Helper()
-		if out, err := exec.Command(filepath.Join(binaries, "fanoutctl"), args...).CombinedOutput(); err != nil {
-			t.Fatalf("fanoutctl %v: %v: %s", args, err, out)
-		}
-	}
-	ctl("ca", "init", "--dir", ca, "--trust-domain", "example.com")
-	return func(args ...string) string {
-		out := filepath.Join(t.TempDir(), "issued")
-		ctl(append([]string{"ca", "issue", "--ca-dir", ca, "--out", out}, args...)...)
-		return out
-	}
-}
-
-func tlsConfig(dir string) string {
-	return fmt.Sprintf("tls: {cert: %[1]s/tls.crt, key: %[1]s/tls.key, ca: %[1]s/ca.crt, trustDomain: example.com}\n", dir)
-}
 
 // TestEmbeddedRegistryTellsWhereHTTPHasTLS: the agent is notified at once of pushes to its own registry,
 // whichever authority signed the certificate for its webhooks.
@@ -88,14 +59,6 @@ func served(t testing.TB, addr string) string {
 	}
 	defer c.Close()
 	return c.ConnectionState().PeerCertificates[0].SerialNumber.String()
-}
-
-// quietAs is like quiet, with a user's certificate.
-func (s *site) quietAs(flags []string, ref string) {
-	s.t.Helper()
-	if out, code := s.ctl(append(flags, "publish", ref, "--wait")...); code != 0 {
-		s.t.Fatalf("publish --wait: exit %d: %s", code, out)
-	}
 }
 
 func TestMutualTLS(t *testing.T) {

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // train releases versions of a product with three services, as a release manager does.
@@ -193,18 +193,4 @@ func TestReleaseTrain_Long(t *testing.T) {
 	for _, m := range mixed {
 		t.Logf("%s was between %s and %s for %v", m.site, m.before, m.after, m.to.Sub(m.from).Round(time.Millisecond))
 	}
-}
-
-// joined waits until a rollout has taken in a group.
-func (p *promotion) joined(group string) {
-	p.t.Helper()
-	p.ask(group+" is taken in", func(ctx context.Context, c adminv1.AdminServiceClient) error {
-		r, _ := rollout(ctx, c, p.id)
-		for _, g := range r.GetGroups() {
-			if g.GetGroup() == group {
-				return nil
-			}
-		}
-		return fmt.Errorf("it is not in %v", r.GetGroups())
-	})
 }

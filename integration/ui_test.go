@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"bufio"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -9,7 +8,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -43,32 +41,6 @@ spec:
   - {name: all, groups: ['**'], gates: {before: [{approval: {}}]}}
 `
 )
-
-// ui runs "fanoutctl ui" until the test ends, and returns the address that it prints.
-func (s *site) ui(flags []string) string {
-	s.t.Helper()
-	cmd := exec.Command(filepath.Join(binaries, "fanoutctl"), append(flags, "--server", s.fabric, "ui", "--no-browser")...)
-	var errs strings.Builder
-	cmd.Stderr = &errs
-	out, err := cmd.StdoutPipe()
-	if err == nil {
-		err = cmd.Start()
-	}
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	s.t.Cleanup(func() {
-		_ = cmd.Process.Signal(os.Interrupt)
-		if err := cmd.Wait(); err != nil {
-			s.t.Errorf("fanoutctl ui: %v: %s", err, &errs)
-		}
-	})
-	address, err := bufio.NewReader(out).ReadString('\n')
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	return strings.TrimSpace(address)
-}
 
 // TestUI_Long: a person approves, rolls back, skips and aborts through "fanoutctl ui", in their own name. A viewer
 // can't, and neither can a page from another origin. A regional operator gets their region.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -13,62 +12,6 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 )
-
-type verifiedDifference struct{ Ref, Kind, Digest, Reason string }
-
-type verifiedSite struct {
-	Site, State, Reason, View, Shown string
-	Refs, Blobs, Repaired            int
-	Bytes                            int64
-	Differences                      []verifiedDifference
-}
-
-// verify runs fanoutctl verify, and returns the result for one site and the exit code.
-func (s *site) verify(of string, args ...string) (verifiedSite, int) {
-	s.t.Helper()
-	var out []byte
-	var code int
-	eventually(s.t, "verify answers", func() error { // not while a root is elected
-		if out, code = s.ctl(append([]string{"verify", "-o", "json"}, args...)...); code == 1 {
-			return fmt.Errorf("exit 1: %s", out)
-		}
-		return nil
-	})
-	var doc struct {
-		SchemaVersion int
-		Sites         []verifiedSite
-	}
-	if err := json.Unmarshal(out, &doc); err != nil || doc.SchemaVersion != 1 {
-		s.t.Fatalf("verify -o json: %v: %s", err, out)
-	}
-	i := slices.IndexFunc(doc.Sites, func(v verifiedSite) bool { return v.Site == of })
-	if i < 0 {
-		s.t.Fatalf("verify says nothing of %s: %s", of, out)
-	}
-	return doc.Sites[i], code
-}
-
-// finds checks that verify reports exactly these differences at a site, as "ref kind digest".
-func (s *site) finds(of string, args []string, want ...string) {
-	s.t.Helper()
-	v, code := s.verify(of, append([]string{of}, args...)...)
-	var got []string
-	for _, d := range v.Differences {
-		got = append(got, d.Ref+" "+d.Kind+" "+d.Digest)
-		if d.Reason == "" {
-			s.t.Errorf("%s %s has no reason", d.Ref, d.Kind)
-		}
-	}
-	slices.Sort(got)
-	slices.Sort(want)
-	wantCode, wantState := 0, "equal"
-	if len(want) > 0 {
-		wantCode, wantState = 4, "different"
-	}
-	if !slices.Equal(got, want) || code != wantCode || v.State != wantState {
-		s.t.Fatalf("verify %s %v: exit %d, %s, %q; want exit %d, %q", of, args, code, v.State, got, wantCode, want)
-	}
-}
 
 // TestVerify: content that was lost or damaged without the registry's knowledge is reported by ref, kind and
 // digest, and fixed with --repair, at headquarters and in a province.

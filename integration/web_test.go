@@ -2,7 +2,6 @@ package integration
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -16,7 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/internal/testing/browser"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 var webScreenshots = flag.String("web.pictures", "", "a directory for screenshots of the web page; if it is set, TestWebPage_Long runs nine sites instead of three")
@@ -27,40 +26,6 @@ const (
 	// changes is the number of measurements. The median counts, because the machine may be busy.
 	changes = 5
 )
-
-// screens are the sizes in which every page is checked.
-var screens = []struct {
-	name string
-	browser.View
-}{
-	{"wide", browser.View{Width: 1280, Height: 860}},
-	{"narrow", browser.View{Width: 390, Height: 844, Dark: true, Language: "zh-CN"}},
-}
-
-// webLook checks the pages of one agent.
-type webLook struct {
-	t    *testing.T
-	page *browser.Page
-	name string
-}
-
-// at opens a page, waits until it shows something, and audits it.
-func (l webLook) at(hash, what, shown string) {
-	l.t.Helper()
-	l.page.Go(l.t, hash)
-	l.page.Wait(l.t, waitLimit, l.name+" at "+hash+": "+what, shown)
-	l.audit(hash)
-}
-
-func (l webLook) audit(hash string) {
-	l.t.Helper()
-	for _, w := range l.page.Audit(l.t) {
-		l.t.Errorf("%s at %s: %s", l.name, hash, w)
-	}
-	for _, w := range l.page.Wrong() {
-		l.t.Errorf("%s at %s: %s", l.name, hash, w)
-	}
-}
 
 // screenshot saves a screenshot, if that was requested.
 func (l webLook) screenshot(name string) {
@@ -80,11 +45,6 @@ func (l webLook) screenshot(name string) {
 // card is true if the label of a group in the tree contains a text.
 func card(path, says string) string {
 	return fmt.Sprintf(`(document.querySelector('[data-path=%q]')?.getAttribute('aria-label') || '').includes(%q)`, path, says)
-}
-
-func reads(words ...string) string {
-	b, _ := json.Marshal(words)
-	return fmt.Sprintf(`%s.every((x) => document.querySelector('main').innerText.includes(x))`, b)
 }
 
 // webFabric starts three sites, or nine for screenshots. The test can set the rate of the links from

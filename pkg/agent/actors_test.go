@@ -12,31 +12,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/google/go-containerregistry/pkg/name"
-	"github.com/google/go-containerregistry/pkg/v1/random"
-	"github.com/google/go-containerregistry/pkg/v1/remote"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 
 	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
-	"github.com/fanout-io/fanout/pkg/config"
 	enroll "github.com/fanout-io/fanout/pkg/join"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/proto/fanout/seed/v1"
 )
-
-// actors is a fabric in which alice gives all commands: headquarters with two members, of which only the second one has
-// a registry and therefore leads, and a province.
-type actors struct {
-	*issuing
-	second, gd *joined
-	image      string // a ref in the registry of the second member
-}
 
 // act is a call of alice.
 type act struct {
@@ -45,17 +31,6 @@ type act struct {
 	before func()
 	call   func(context.Context, adminv1.AdminServiceClient) error
 	event  string // the reason of the event about it; empty: the call is refused here
-}
-
-// drained reads a stream of answers to its end.
-func drained[T any](s grpc.ServerStreamingClient[T], err error) error {
-	for err == nil {
-		_, err = s.Recv()
-	}
-	if errors.Is(err, io.EOF) {
-		return nil
-	}
-	return err
 }
 
 // TestActors: whoever changes something is named by the event about it, and by the log of calls: at whatever agent the
@@ -178,70 +153,6 @@ func named(sites []*joined, reason, who string) error {
 		}
 	}
 	return fmt.Errorf("events %s: %q", reason, others)
-}
-
-func newActors(t *testing.T) *actors {
-	t.Helper()
-	f := &actors{issuing: newIssuing(t, time.Hour)}
-	with := func(group, site string) *joined {
-		e := f.token(group, site, time.Hour)
-		e.Site.Registry = config.Registry{Type: "oci", URL: embeddedRegistry(t)}
-		file, err := e.Enroll(t.Context())
-		must(t, err)
-		s := &joined{t: t, file: file}
-		s.start()
-		eventually(t, site+" has a root", func() error {
-			if s.Node.Roster().Root == "" {
-				return errors.New("not yet")
-			}
-			return nil
-		})
-		return s
-	}
-	f.second = with("hq", "hq-b")
-	eventually(t, "the second member leads", func() error {
-		if f.second.Node.IsRoot() {
-			return nil
-		}
-		_, err := f.hq.Node.Lead(t.Context(), "hq-b")
-		return cmp.Or(err, errors.New("not yet"))
-	})
-	f.gd = with("hq/gd", "gd-a")
-	f.gd.attached()
-	<-f.second.Checks.FirstSweep()
-	f.image = "app/web:1"
-	f.push(f.second)
-	return f
-}
-
-// push pushes a new image to the registry of a site, which sends no notifications.
-func (f *actors) push(s *joined) {
-	f.t.Helper()
-	ref, err := name.ParseReference(strings.TrimPrefix(s.Config.Registry.URL, "http://")+"/"+f.image, name.Insecure)
-	must(f.t, err)
-	img, err := random.Image(1024, 1)
-	if err == nil {
-		err = remote.Write(ref, img, via(f.t))
-	}
-	must(f.t, err)
-}
-
-// alice returns a client of an agent with alice's certificate.
-func (f *actors) alice(s *joined) adminv1.AdminServiceClient {
-	f.t.Helper()
-	return f.user("alice", s)
-}
-
-// propose changes the catalog of headquarters. Its agents may change the record meanwhile.
-func (f *actors) propose(change func() *catalogv1.Change) {
-	f.t.Helper()
-	eventually(f.t, "a change for the next command", func() error { return f.hq.member.Change(f.t.Context(), "test", change()) })
-}
-
-// revision returns that of the image at headquarters.
-func (f *actors) revision() uint64 {
-	rec, _ := f.hq.Node.Catalog().Get(at(f.image))
-	return rec.GetRevision()
 }
 
 func (f *actors) acts() []act {

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,12 +10,11 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // lagging is a registry that answers the first reads of some manifests as if their last change had not
@@ -66,20 +64,6 @@ func (l *lagging) lags(repo, reference string, old lag) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.old["/v2/"+repo+"/manifests/"+reference] = &old
-}
-
-// announce sends a notification as the distribution registry does.
-func announce(t testing.TB, a *Agent, action, repo, tag, digest string) {
-	t.Helper()
-	body := fmt.Sprintf(`{"events":[{"action":%q,"timestamp":%q,
-		"target":{"mediaType":%q,"repository":%q,"tag":%q,"digest":%q}}]}`,
-		action, time.Now().UTC().Format(time.RFC3339Nano), registry.MediaTypeOCIIndex, repo, tag, digest)
-	resp, err := httpClient(t).Post("http://"+a.Config.HTTP.Listen+"/hooks/distribution", "application/json", bytes.NewReader([]byte(body)))
-	must(t, err)
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		t.Fatal(resp.Status)
-	}
 }
 
 // TestAnnouncedBeforeItIsShown: a change that the registry announces before it shows it is published as soon

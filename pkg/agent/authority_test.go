@@ -4,11 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -17,83 +14,14 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/identity"
 	enroll "github.com/fanout-io/fanout/pkg/join"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/join/v1"
 )
-
-// members lets two more sites join headquarters, and returns all three when each has the authority.
-func (f *issuing) members() (all [3]*joined) {
-	f.t.Helper()
-	all[0] = f.hq
-	for i, site := range []string{"hq-b", "hq-c"} {
-		file, err := f.token("hq", site, time.Hour).Enroll(f.t.Context())
-		must(f.t, err)
-		all[i+1] = &joined{t: f.t, file: file}
-		all[i+1].start()
-		if got := all[i+1].Config.Authority.Lifetime; got != f.life {
-			f.t.Errorf("%s issues certificates for %s, not for %s", site, got, f.life)
-		}
-	}
-	for _, s := range all {
-		s.issues(nil)
-		s.voters(len(all))
-	}
-	return all
-}
-
-// issues waits until a member of headquarters has the current authority, and it is the one whose key is given.
-func (s *joined) issues(key []byte) {
-	s.t.Helper()
-	eventually(s.t, s.Config.Site+" issues certificates", func() error {
-		a, err := s.issuer.Authority(s.t.Context())
-		if err == nil && key != nil && !bytes.Equal(a.Key(), key) {
-			err = errors.New("of another authority")
-		}
-		return err
-	})
-}
-
-func (s *joined) voters(n int) {
-	s.t.Helper()
-	eventually(s.t, s.Config.Site+" has a root", func() error {
-		servers := s.Node.Servers()
-		if s.Node.Roster().Root == "" || len(servers) != n {
-			return fmt.Errorf("%d members, root %q", len(servers), s.Node.Roster().Root)
-		}
-		for _, server := range servers {
-			if !server.Voter {
-				return fmt.Errorf("%s has no vote yet", server.Site)
-			}
-		}
-		return nil
-	})
-}
-
-func keyOf(t *testing.T, dir string) []byte {
-	t.Helper()
-	a, err := identity.LoadAuthority(dir, "")
-	must(t, err)
-	return a.Key()
-}
-
-// certified waits until a site has a certificate of an authority, and trusts so many.
-func (s *joined) certified(key []byte, trusted int) {
-	s.t.Helper()
-	eventually(s.t, s.Config.Site+" has a certificate of the new authority", func() error {
-		if got := s.Identity.Certificate().Leaf.AuthorityKeyId; !bytes.Equal(got, key) || len(s.Identity.Authorities()) != trusted {
-			return fmt.Errorf("it trusts %d, and its certificate is of %x", len(s.Identity.Authorities()), got)
-		}
-		return nil
-	})
-}
 
 // TestAuthority_OutlivesItsMachine: each member of headquarters gets the authority, also after it was replaced at any of
 // them. When the disk of the first one is lost, certificates renew, and new sites join.
@@ -293,17 +221,6 @@ func testCopyAuthorityOnlyForMembers(t *testing.T) {
 	if status.Code(err) != codes.PermissionDenied {
 		t.Errorf("without a certificate: %v, %v", res, err)
 	}
-}
-
-// asThief returns the context of a call of somebody who has the key of the authority and uses the name of a member.
-func (f *issuing) asThief() context.Context {
-	f.t.Helper()
-	dir := f.t.TempDir()
-	must(f.t, identity.Issue(f.ca, f.hq.Identity.ID(), identity.IssueOptions{OutDir: dir}))
-	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, identity.CertFile), filepath.Join(dir, identity.KeyFile))
-	must(f.t, err)
-	return peer.NewContext(f.t.Context(), &peer.Peer{Addr: &net.TCPAddr{}, AuthInfo: credentials.TLSInfo{State: tls.ConnectionState{
-		HandshakeComplete: true, PeerCertificates: []*x509.Certificate{pair.Leaf}}}})
 }
 
 // TestRotate_Leaked: after the key of the authority was leaked, no certificate of the old one renews. Its site joins

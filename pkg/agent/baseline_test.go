@@ -5,135 +5,15 @@ import (
 	"fmt"
 	"net/http"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
-	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 )
-
-// master is a site of headquarters that may be stopped and started again over the same data.
-type master struct {
-	*Agent
-	t    testing.TB
-	site *site
-	cfg  *config.Config // for the next start
-	stop func()
-}
-
-// newMaster prepares a site beside a registry that sends no notifications. It sweeps all the time.
-func newMaster(t testing.TB, url, more string) *master {
-	t.Helper()
-	s := layAtHome(t, spec{name: "hq-a", group: "hq",
-		extra: fmt.Sprintf("registry: {type: oci, url: %q%s}\nsweep: {interval: 200ms}\n", url, more)})
-	m := &master{t: t, site: s, cfg: parseConfig(t, s.settings)}
-	s.edit = func(c *config.Config, _ *env.Env) { *c = *m.cfg }
-	return m
-}
-
-func (m *master) start() *master {
-	m.t.Helper()
-	m.site.start()
-	m.Agent, m.stop = m.site.agent, m.site.stop
-	return m
-}
-
-func (m *master) ready() *master {
-	m.t.Helper()
-	eventually(m.t, "the registry is swept", func() error {
-		if checks := m.checks(); !isReady(checks) {
-			return fmt.Errorf("%v", checks)
-		}
-		return nil
-	})
-	return m
-}
-
-// hasMarker waits until the registry has a marker, so that its loss will be noticed.
-func (m *master) hasMarker() {
-	m.t.Helper()
-	eventually(m.t, "there is a marker", func() error {
-		var known history.Counts
-		if err := m.Store.ReadValue(history.MarkerKey, &known); err != nil || known.Confirmed == 0 {
-			return fmt.Errorf("marker %+v, %v", known, err)
-		}
-		return nil
-	})
-}
-
-// raisedMarker waits until the marker was raised. Until the next time, ten seconds later, a test can put another registry at the
-// same address: a real one does not change between two requests.
-func (m *master) raisedMarker() {
-	m.t.Helper()
-	var was history.Counts
-	must(m.t, m.Store.ReadValue(history.MarkerKey, &was))
-	m.refs.Written.Set()
-	eventually(m.t, "the marker is raised", func() error {
-		var known history.Counts
-		if err := m.Store.ReadValue(history.MarkerKey, &known); err != nil || known.Confirmed <= was.Confirmed {
-			return fmt.Errorf("marker %+v, %v", known, err)
-		}
-		return nil
-	})
-}
-
-func (m *master) published(id string) bool {
-	_, ok := m.Node.Catalog().Get(at(id))
-	return ok
-}
-
-// publishes waits until refs are in the catalog.
-func (m *master) publishes(ids ...string) {
-	m.t.Helper()
-	for _, id := range ids {
-		eventually(m.t, id+" is published", func() error {
-			if !m.published(id) {
-				return fmt.Errorf("it is not, and the last sweep reports: %v", m.sweepErr())
-			}
-			return nil
-		})
-	}
-}
-
-// leaves waits until exactly these refs are known and counted as old images. None may be in the catalog.
-func (m *master) leaves(ids ...string) {
-	m.t.Helper()
-	slices.Sort(ids)
-	eventually(m.t, fmt.Sprint("old images ", ids), func() error {
-		var found []string
-		err := m.history.EachExisting(func(ref catalog.Ref, _ refs.Stored) bool {
-			found = append(found, ref.String())
-			return true
-		})
-		if n := m.history.Existing.Images.Load(); err != nil || !slices.Equal(found, ids) || n != int64(len(ids)) {
-			return fmt.Errorf("there are %v, and %d are counted; %v", found, n, err)
-		}
-		return nil
-	})
-	for _, id := range ids {
-		if m.published(id) {
-			m.t.Errorf("%s was there before, and is published", id)
-		}
-	}
-}
-
-func (m *master) sweepErr() error {
-	return m.Checks.State().SweepErr
-}
-
-func note(n string) string { return fmt.Sprintf(`"manifests":[],"annotations":{"n":%q}`, n) }
-
-func under(prefix string) func(*http.Request) bool {
-	return func(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, prefix) }
-}
 
 // TestBaseline_ClosedRepository: a repository that can't be listed delays no other repository, from the
 // first start on.

@@ -6,35 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
-
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 )
-
-// leastPause is the shortest wait after ChangedFailed attempts that met ErrChanged.
-const leastPause = keeper.ChangedFirst << (keeper.ChangedFailed - keeper.ChangedAtOnce) / 2
-
-// pause waits until two attempts of a ref have failed, and returns the mean time between them.
-func (l *live) pause(ref, cause string) time.Duration {
-	l.t.Helper()
-	failed := func(attempts uint32) (p *treev1.PendingRef) {
-		l.t.Helper()
-		eventually(l.t, "the site reports "+cause, func() error {
-			p = l.refs.ToDo(at(ref))
-			if p.GetTrouble().GetCause() != cause || p.GetAttempts() < attempts || p.GetNextAttempt() == nil {
-				return fmt.Errorf("pending: %v", p)
-			}
-			return nil
-		})
-		return p
-	}
-	first := failed(keeper.ChangedFailed)
-	next := failed(first.GetAttempts() + 1)
-	passed := next.GetNextAttempt().AsTime().Sub(first.GetNextAttempt().AsTime())
-	return passed / time.Duration(next.GetAttempts()-first.GetAttempts())
-}
 
 // TestKeepsChanging: the replicas of a registry differ, so each delivery fails. The attempts become rare,
 // and the site reports the reason. When the replicas agree, the tag is delivered.

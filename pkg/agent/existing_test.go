@@ -1,46 +1,16 @@
 package agent
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// listing collects what a publish streams.
-type listing struct {
-	grpc.ServerStream
-	ctx context.Context
-	all []*adminv1.PublishResponse
-}
-
-func (s *listing) Context() context.Context { return s.ctx }
-
-func (s *listing) Send(r *adminv1.PublishResponse) error {
-	s.all = append(s.all, r)
-	return nil
-}
-
-func (m *master) listExisting(patterns ...string) (refs []string, err error) {
-	s := &listing{ctx: m.t.Context()}
-	err = m.admin.Publish(&adminv1.PublishRequest{Existing: true, Repositories: patterns}, s)
-	for _, r := range s.all {
-		if r.GetRef() != "" {
-			refs = append(refs, r.GetRef())
-		}
-	}
-	if err == nil && !s.all[len(s.all)-1].GetDone() {
-		m.t.Errorf("the list ends with %v", s.all[len(s.all)-1])
-	}
-	return refs, err
-}
 
 // TestExisting: tree and doctor count the images from before fanout. Users can list them by pattern, and
 // publish them.

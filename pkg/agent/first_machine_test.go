@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -13,21 +12,11 @@ import (
 	"golang.org/x/crypto/bcrypt"
 	"google.golang.org/grpc"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/internal/install/backup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// restartWith replaces a part of a site's configuration.
-func (s *joined) restartWith(old, text string) {
-	s.stop()
-	was, err := os.ReadFile(s.file)
-	must(s.t, err)
-	must(s.t, os.WriteFile(s.file, bytes.Replace(was, []byte(old), []byte(text), 1), 0o600))
-	s.start()
-}
 
 // TestJoin_PushPasswords: a new member of headquarters gets the passwords for pushes, and a province does not.
 func TestJoin_PushPasswords(t *testing.T) { inWorld(t, testJoinPushPasswords) }

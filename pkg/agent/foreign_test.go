@@ -2,21 +2,13 @@ package agent
 
 import (
 	"bytes"
-	"cmp"
-	"encoding/json"
 	"errors"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/google/go-containerregistry/pkg/name"
-	"github.com/google/go-containerregistry/pkg/v1/remote"
-	"github.com/google/go-containerregistry/pkg/v1/static"
 	"golang.org/x/time/rate"
-
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
@@ -25,31 +17,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
+	"github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
-
-// foreign is a descriptor of a layer that names a URL.
-func foreign(content []byte) map[string]any {
-	return map[string]any{
-		"mediaType": "application/vnd.oci.image.layer.nondistributable.v1.tar", "digest": registry.DigestOf(content), "size": len(content),
-		"urls": []string{"https://example.com/layer"},
-	}
-}
-
-func (l *live) putBlob(repo string, content []byte) {
-	l.t.Helper()
-	r, err := name.NewRepository(l.reg+"/"+repo, name.Insecure)
-	must(l.t, err)
-	must(l.t, remote.WriteLayer(r, static.NewLayer(content, "text/plain"), via(l.t)))
-}
-
-// hasBlob waits until this site's registry has a blob.
-func (l *live) hasBlob(repo, digest string) {
-	l.t.Helper()
-	eventually(l.t, l.Config.Group+" has a blob", func() error {
-		_, err := l.Registry.StatBlob(l.t.Context(), repo, digest)
-		return err
-	})
-}
 
 // TestForeignLayers: sites get the foreign layers that headquarters has, and deliver an image without the
 // others. The next check finds a layer that reaches headquarters later.
@@ -155,32 +124,6 @@ func testForeignLayersEarlierVersion(t *testing.T) {
 	gd.state("win/a:1", "")
 }
 
-// putRaw puts a manifest into this site's registry, and returns its digest.
-func (l *live) putRaw(repo, tag, mediaType string, manifest map[string]any) string {
-	l.t.Helper()
-	manifest["schemaVersion"], manifest["mediaType"] = 2, mediaType
-	content, err := json.Marshal(manifest)
-	must(l.t, err)
-	digest := registry.DigestOf(content)
-	l.request(http.MethodPut, "/v2/"+repo+"/manifests/"+cmp.Or(tag, digest), mediaType, content)
-	return digest
-}
-
-// request asks this site's registry, which must agree.
-func (l *live) request(method, path, contentType string, body []byte) {
-	l.t.Helper()
-	tick(l.t)
-	req, err := http.NewRequestWithContext(l.t.Context(), method, "http://"+l.reg+path, bytes.NewReader(body))
-	must(l.t, err)
-	req.Header.Set("Content-Type", contentType)
-	resp, err := httpClient(l.t).Do(req)
-	must(l.t, err)
-	defer resp.Body.Close()
-	if resp.StatusCode/100 != 2 {
-		l.t.Fatalf("%s %s: %s", method, path, resp.Status)
-	}
-}
-
 // TestBuildCache: an index whose entries are layers is delivered with them.
 func TestBuildCache(t *testing.T) { inWorld(t, testBuildCache) }
 
@@ -209,11 +152,6 @@ func testBuildCache(t *testing.T) {
 	if _, err := (&source.Server{Sites: hq.sites}).ServeManifest(t.Context(), req, registry.DigestOf(layer)); transfer.OlderVersionOf(err).Error() != "old runs a version that does not carry build caches" {
 		t.Errorf("a layer as a manifest: %v", err)
 	}
-}
-
-func (l *live) recordOf(ref string) *catalogv1.Record {
-	_, rec := l.desired.Record(at(ref))
-	return rec
 }
 
 // TestPlatformDeleted: a registry that lost a platform of an image gets it back, headquarters' from below. It reports the

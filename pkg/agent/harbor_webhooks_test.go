@@ -8,32 +8,12 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// harborMaster returns an agent of headquarters beside a Harbor. It is not started.
-func harborMaster(t *testing.T) (*harbortest.Harbor, *master) {
-	h, g, password := serveHarbor(t)
-	m := newMaster(t, g.url, "")
-	m.cfg.Registry.Type, m.cfg.Registry.Username, m.cfg.Registry.PasswordFile = "harbor", h.Username(), password
-	return h, m
-}
-
-func (m *master) checkHarbor(t *testing.T, name string) diagnose.Check {
-	t.Helper()
-	for _, c := range m.doctor.CheckHarbor(t.Context()) {
-		if c.Name == name {
-			return c
-		}
-	}
-	t.Fatalf("there is no check %q", name)
-	return diagnose.Check{}
-}
 
 // TestHarborWebhooks: the agent gives each project the webhook, also later ones, if its account may. Otherwise doctor
 // names the projects and the command that repairs it.

@@ -8,42 +8,17 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	enroll "github.com/fanout-io/fanout/pkg/join"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-func (f *issuing) server() *admin.Server { return f.hq.admin }
-
-// joinWithHosts lets a site join whose embedded registry serves its network. The token ends after a minute.
-func (f *issuing) joinWithHosts(group, site string, hosts ...string) *joined {
-	f.t.Helper()
-	e := f.token(group, site, time.Minute, hosts...)
-	e.Site.Registry, e.Site.RegistryHosts = config.Registry{Listen: e.Site.Host + ":5000"}, hosts
-	file, err := e.Enroll(f.t.Context())
-	must(f.t, err)
-	s := &joined{t: f.t, file: file}
-	s.start()
-	s.attached()
-	return s
-}
-
-func wantError(t *testing.T, what string, err error, want string) {
-	t.Helper()
-	if err == nil || !strings.Contains(err.Error(), want) {
-		t.Errorf("%s: got %v, want an error with %q", what, err, want)
-	}
-}
 
 // TestRegistryHosts_KeepServing: a node that was set up once pulls after renewals, after new authorities, and after
 // the site's own certificate has ended during an outage.

@@ -20,115 +20,12 @@ import (
 	"google.golang.org/grpc/codes"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/durationpb"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
-	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 	enroll "github.com/fanout-io/fanout/pkg/join"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// issuing is a fabric whose headquarters issues certificates.
-type issuing struct {
-	t    *testing.T
-	ca   string
-	life time.Duration
-	hq   *joined
-}
-
-// joined is a site of such a fabric.
-type joined struct {
-	*Agent
-	t    *testing.T
-	file string
-	stop func()
-	// options change those of the agent.
-	options []func(*Options)
-}
-
-// allowedCheck is the address that the checks of rollouts may ask.
-const allowedCheck = "https://metrics.example.com"
-
-// newIssuing starts headquarters, as from nothing. Certificates are valid for life.
-func newIssuing(t *testing.T, life time.Duration) *issuing {
-	t.Helper()
-	f := &issuing{t: t, ca: filepath.Join(t.TempDir(), "ca"), life: life}
-	must(t, identity.InitCA(f.ca, "example.com"))
-	site := enroll.Site{Dir: t.TempDir(), DataDir: t.TempDir(), Group: "hq", Name: "hq-a", TrustDomain: "example.com",
-		Host: newHost(t), Registry: config.Registry{Type: "none"}, Authority: f.ca}
-	must(t, identity.Issue(f.ca, identity.ID{Group: "hq", Site: "hq-a"}, identity.IssueOptions{OutDir: site.Dir, TTL: life}))
-	text, err := site.Config()
-	must(t, err)
-	text = bytes.Replace(text, []byte("checks: []"), []byte("checks: ["+allowedCheck+"]"), 1)
-	file := filepath.Join(site.Dir, enroll.ConfigFile)
-	must(t, os.WriteFile(file, text, 0o600))
-	f.limit(file)
-	f.hq = &joined{t: t, file: file}
-	f.hq.start()
-	return f
-}
-
-// limit sets how long the certificates are valid that a member of headquarters issues.
-func (f *issuing) limit(file string) {
-	f.t.Helper()
-	text, err := os.ReadFile(file)
-	if err == nil {
-		text = bytes.Replace(text, []byte("authority:\n"), fmt.Appendf(nil, "authority:\n  lifetime: %s\n", f.life), 1)
-		err = os.WriteFile(file, text, 0o600)
-	}
-	must(f.t, err)
-}
-
-// start runs the agent of a configuration until the test ends or stop is called.
-func (s *joined) start() {
-	s.t.Helper()
-	text, err := os.ReadFile(s.file)
-	must(s.t, err)
-	cfg, err := config.Parse(s.file, text, func(string) (string, bool) { return "", false })
-	must(s.t, err)
-	s.Agent = newAgent(s.t, cfg, s.options...)
-	s.stop = run(s.t, s.Agent)
-}
-
-// token makes a token, and returns how a site joins with it.
-func (f *issuing) token(group, site string, valid time.Duration, hosts ...string) *enroll.Enrollment {
-	f.t.Helper()
-	token := enroll.NewToken()
-	var r *adminv1.CreateTokenResponse
-	eventually(f.t, "a token for "+site, func() (err error) {
-		r, err = f.hq.admin.CreateToken(f.t.Context(), &adminv1.CreateTokenRequest{
-			Group: group, Site: site, Key: token.Key(), Valid: durationpb.New(valid), RegistryHosts: hosts})
-		return err
-	})
-	return &enroll.Enrollment{Token: token, Authorities: r.GetAuthorities(), Addresses: r.GetAddresses(),
-		Dial: dialer(f.t), Site: enroll.Site{Dir: filepath.Join(f.t.TempDir(), "etc"),
-			DataDir: f.t.TempDir(), Group: group, Name: site, Host: newHost(f.t), Registry: config.Registry{Type: "none"}}}
-}
-
-// join lets a site join, and waits until it is attached.
-func (f *issuing) join(group, site string) *joined {
-	f.t.Helper()
-	file, err := f.token(group, site, time.Hour).Enroll(f.t.Context())
-	if err != nil {
-		f.t.Fatalf("%s: %v", site, err)
-	}
-	s := &joined{t: f.t, file: file}
-	s.start()
-	s.attached()
-	return s
-}
-
-func (s *joined) attached() {
-	s.t.Helper()
-	eventually(s.t, s.Config.Site+" is attached", func() error {
-		if r := s.Node.Roster(); r.Root == "" || r.Parent == "" {
-			return errors.New("not yet")
-		}
-		return nil
-	})
-}
 
 // TestJoin_ThroughTheTree: a city gets its certificate through its province, and a second site becomes a member of an
 // existing group.
@@ -273,16 +170,6 @@ func testRenew(t *testing.T) {
 	sz.attached()
 	if !sz.Identity.NotAfter().After(ended) {
 		t.Error("the city is attached with an ended certificate")
-	}
-}
-
-// revoke revokes the certificates of a site or user, or undoes that.
-// revoke revokes the certificates that were issued until now.
-func (f *issuing) revoke(req *adminv1.RevokeRequest) {
-	f.t.Helper()
-	tick(f.t)
-	if _, err := f.hq.admin.Revoke(f.t.Context(), req); err != nil {
-		f.t.Fatal(err)
 	}
 }
 

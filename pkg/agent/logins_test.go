@@ -7,28 +7,18 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/internal/auth/login/logintest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
-
-// bearer calls an agent with a token instead of a certificate.
-func (s *secured) bearer() *grpc.ClientConn {
-	s.t.Helper()
-	conf, err := identity.LoginClientTLS(s.Config.TLS.CA, "example.com", login.Protocol, nil)
-	must(s.t, err)
-	return dialGRPC(s.t, s.Config.Fabric.Listen, conf)
-}
 
 func withToken(ctx context.Context, token string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)

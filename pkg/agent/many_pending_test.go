@@ -5,32 +5,10 @@ import (
 	"strings"
 	"testing"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
-	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
-
-// stateAt returns the state of a ref at a site, as this root reports it.
-func (l *live) stateAt(ref, site string) *adminv1.SiteRef {
-	view := l.Node.Health(at(ref))
-	raw, _ := l.desired.Record(at(ref))
-	if h := overview.FindSite(view, site); h != nil && raw != nil {
-		return l.overview.SiteRef(view, h, at(ref), raw)
-	}
-	return nil
-}
-
-func (l *live) reportsAt(ref, site, state string) {
-	l.t.Helper()
-	eventually(l.t, ref+" is "+state+" at "+site, func() error {
-		if s := l.stateAt(ref, site); s.GetState() != state {
-			return fmt.Errorf("it is %v", s)
-		}
-		return nil
-	})
-}
 
 // TestManyPending: headquarters knows each ref of a site that lacks more than it lists, and how many they are.
 func TestManyPending(t *testing.T) { inWorld(t, testManyPending) }

@@ -2,8 +2,6 @@ package agent
 
 import (
 	"fmt"
-	"net/http"
-	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -12,31 +10,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
-
-// markerWrites returns what was done to the marker since the last call: the requests that are rows of Harbor's audit
-// log, and the digests of the blobs that were put.
-func (s *sweptHarbor) markerWrites() (rows, blobs []string) {
-	for _, r := range s.Requests() {
-		query, _ := url.ParseQuery(r.Query)
-		switch path, ok := strings.CutPrefix(r.Path, "/v2/"+registry.MarkerRepository); {
-		case ok && strings.HasPrefix(path, "/manifests/") && r.Method != http.MethodHead:
-			rows = append(rows, r.String())
-		case ok && r.Method == http.MethodPut:
-			blobs = append(blobs, query.Get("digest"))
-		}
-	}
-	return rows, blobs
-}
-
-// pushReported pushes an image with a webhook, and waits until the marker covers it.
-func (s *sweptHarbor) pushReported(t *testing.T, tag string, n int) string {
-	digest := putImage(s.Harbor, "team0/app0", tag, n)
-	s.agent.handleEvent(t.Context(), registry.Event{
-		Action: registry.ActionPush, Repository: "team0/app0", Tag: tag, Digest: digest, Time: time.Now(),
-	})
-	time.Sleep(13 * time.Second)
-	return digest
-}
 
 // TestMarker_InHarbor: pushes add no rows for the marker to the audit log. A backup from just before a push is still
 // recognized, and a garbage collection is not taken for one.

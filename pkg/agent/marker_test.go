@@ -3,7 +3,6 @@ package agent
 import (
 	"fmt"
 	"net/http"
-	"net/http/httputil"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -106,21 +105,6 @@ func testMarkerPushUnderTheDeliveryAfterALoss(t *testing.T) {
 		return nil
 	})
 }
-
-// switchable serves one registry after another at one address.
-type switchable struct {
-	url   string
-	serve atomic.Pointer[httputil.ReverseProxy]
-}
-
-func newSwitchable(t testing.TB, first *counting) *switchable {
-	s := &switchable{}
-	s.use(t, first)
-	s.url = serveHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.serve.Load().ServeHTTP(w, r) }))
-	return s
-}
-
-func (s *switchable) use(t testing.TB, c *counting) { s.serve.Store(proxyTo(t, c.direct)) }
 
 // TestMarker_PushesBeforeALossIsNoticed: a registry is wiped or restored from a backup, and a user pushes
 // to it before the agent has noticed. A reported push is published; one that was not reported is listed as

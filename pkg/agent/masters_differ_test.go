@@ -1,91 +1,12 @@
 package agent
 
 import (
-	"fmt"
-	"slices"
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
-	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// harborPair is a headquarters with two Harbors and a witness.
-type harborPair struct {
-	t             *testing.T
-	a, b, witness *site
-}
-
-func startHarborPair(t *testing.T) harborPair {
-	sites := start(t,
-		spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true},
-		spec{name: "hq-b", group: "hq", fake: true, harbor: true, webhooks: true},
-		spec{name: "hq-w", group: "hq", extra: "registry: {type: none}\n"})
-	h := harborPair{t, sites["hq-a"], sites["hq-b"], sites["hq-w"]}
-	h.setPublic(h.a, true)
-	h.setPublic(h.b, true)
-	time.Sleep(time.Minute) // both get their markers
-	return h
-}
-
-func (h harborPair) setPublic(s *site, public bool) {
-	s.faulty.SetProject("shop", harbortest.Project{Metadata: map[string]string{"public": fmt.Sprint(public)}})
-}
-
-// push pushes a new image, and waits until both Harbors have it and their markers cover it.
-func (h harborPair) push(at *site, ref string) string {
-	h.t.Helper()
-	digest := at.push(ref, image(1<<10, 1))
-	h.bothShow(ref, digest)
-	time.Sleep(15 * time.Second)
-	return digest
-}
-
-func (h harborPair) bothShow(ref, digest string) {
-	h.t.Helper()
-	h.a.shows(ref, digest)
-	h.b.shows(ref, digest)
-}
-
-// restoreUnnoticed restores the first Harbor, and collects the garbage that would have told its agent.
-func (h harborPair) restoreUnnoticed(restore func()) {
-	h.a.stop()
-	restore()
-	h.a.faulty.CollectGarbage()
-	h.a.start()
-	h.a.ready()
-}
-
-// awaitStatus waits until status lists exactly some causes, and has some words.
-func (h harborPair) awaitStatus(limit time.Duration, causes []string, words ...string) {
-	h.t.Helper()
-	within(h.t, limit, fmt.Sprint("status lists ", causes), func() error {
-		stream, err := h.witness.admin.Tree(h.t.Context(), &adminv1.TreeRequest{})
-		if err != nil {
-			return err
-		}
-		tree, err := stream.Recv()
-		if err != nil {
-			return err
-		}
-		status := view.StatusOf(view.TreeOf(tree), view.Rollouts{}, view.Conflicts{}, view.Deletions{})
-		hasCause := func(p view.Problem, cause string) bool { return p.Cause == cause }
-		if !slices.EqualFunc(status.Problems, causes, hasCause) {
-			return fmt.Errorf("it lists %+v", status.Problems)
-		}
-		return says(status.Text(view.Style{}), words...)
-	})
-}
-
-func (h harborPair) restoreAll(want uint32) {
-	h.t.Helper()
-	resp, err := h.b.admin.RestoreDeletions(h.t.Context(), &adminv1.RestoreDeletionsRequest{All: true})
-	if err != nil || resp.GetSettled() != want {
-		h.t.Fatalf("restored %v, want %d tags: %v", resp, want, err)
-	}
-}
 
 func TestMastersDiffer_Visibility(t *testing.T) { inWorld(t, testMastersDifferVisibility) }
 

@@ -12,53 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/testutil"
 	dto "github.com/prometheus/client_model/go"
 
-	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
-	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/store"
 )
-
-// metricName finds a metric's name in a description or an expression.
-var metricName = regexp.MustCompile(`\bfanout_[a-z_]+\b`)
-
-// quietSite returns the configuration of an agent that is created but does not run.
-func quietSite(t *testing.T) *config.Config {
-	t.Helper()
-	raft := agenttest.FreeAddr()
-	text := "site: hq-a\ngroup: hq\ndataDir: " + t.TempDir() + "\nraft: {listen: '" + raft + "', members: {hq-a: '" + raft + "'}}\n" +
-		"fabric: {listen: '" + agenttest.FreeAddr() + "'}\nhttp: {listen: '" + agenttest.FreeAddr() + "'}\nregistry: {type: embedded, listen: '127.0.0.1:0'}\n"
-	cfg, err := config.Parse("test.yaml", []byte(text), func(string) (string, bool) { return "", false })
-	must(t, err)
-	return cfg
-}
-
-// describedMetrics returns an agent and the names of all its metrics, also of those without a value yet.
-func describedMetrics(t *testing.T) (*Agent, []string) {
-	t.Helper()
-	a, err := New(quietSite(t), Options{Version: "test"})
-	must(t, err)
-	t.Cleanup(func() { _ = a.Close() })
-	ch := make(chan *prometheus.Desc)
-	go func() { a.Metrics.Describe(ch); close(ch) }()
-	var names []string
-	for d := range ch {
-		if name := metricName.FindString(d.String()); name != "" && !slices.Contains(names, name) {
-			names = append(names, name)
-		}
-	}
-	if len(names) < 40 {
-		t.Fatalf("only %q", names)
-	}
-	problems, err := testutil.GatherAndLint(a.Metrics)
-	must(t, err)
-	for _, p := range problems {
-		t.Errorf("%s: %s", p.Metric, p.Text)
-	}
-	return a, names
-}
 
 // TestMetrics: docs/reference/metrics.md lists each metric. The page, the alerts and the dashboard use no others.
 func TestMetrics(t *testing.T) {

@@ -1,32 +1,17 @@
 package agent
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"strings"
 	"testing"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
-
-// sent collects the responses of a call.
-type sent[T any] struct {
-	grpc.ServerStream
-	ctx context.Context
-	all []*T
-}
-
-func (s *sent[T]) Context() context.Context { return s.ctx }
-func (s *sent[T]) Send(m *T) error {
-	s.all = append(s.all, m)
-	return nil
-}
 
 // TestOtherKinds: a user gives a group instead of a site, a site instead of a ref, or both in the wrong
 // order. The error has the right command. The error for an unknown name lists similar names.

@@ -10,34 +10,12 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/internal/rules/budget"
 	"github.com/fanout-io/fanout/internal/testing/world"
-	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// applyBudget replaces all budgets by one, and waits until some sites know it.
-func (s *site) applyBudget(spec string, at ...*site) {
-	s.t.Helper()
-	file := "apiVersion: fanout/v1\nkind: Budget\nmetadata: {name: offices}\nspec: " + spec
-	list, _, err := plan.ParseBudgets("budget.yaml", []byte(file), time.LoadLocation, budget.ParseRate)
-	must(s.t, err)
-	_, err = s.admin.SetBudgets(s.t.Context(), &adminv1.SetBudgetsRequest{Budgets: list})
-	must(s.t, err)
-	for _, other := range at {
-		eventually(s.t, other.name+" knows the budget", func() error {
-			r, err := other.admin.Budgets(s.t.Context(), &adminv1.BudgetsRequest{})
-			if err == nil && len(r.GetBudgets()) == 0 {
-				err = errors.New("it has none")
-			}
-			return err
-		})
-	}
-	time.Sleep(time.Second)
-}
 
 // onWire is the size of a full packet, divided by that of its payload. The links of the world count only payload.
 const onWire = 1500.0 / 1448

@@ -1,82 +1,12 @@
 package agent
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
-	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-const (
-	canaryWave = "{name: canary, groups: [hq/sz], soak: 3s, deadline: 1m, onFailure: rollback}"
-	lastWave   = `{name: all, groups: ["**"]}`
-)
-
-// twoCities is a tree in which both cities have the content of prod/web:2, and an older image is live.
-type twoCities struct {
-	hq, sz, hn   *site
-	old, release string // digests
-}
-
-func startTwoCities(t *testing.T) twoCities {
-	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "sz-a", group: "hq/sz"}, spec{name: "hn-a", group: "hq/hn"})
-	c := twoCities{hq: sites["hq-a"], sz: sites["sz-a"], hn: sites["hn-a"]}
-	c.old, c.release = c.hq.push(liveRef, image(1<<10, 1)), c.hq.push("prod/web:2", image(1<<10, 2))
-	c.hq.quiet(liveRef, c.old)
-	c.hq.quiet("prod/web:2", c.release)
-	return c
-}
-
-// loseCanary keeps releases from hq/sz. how is offline, frozen, or silent: offline before headquarters notices it.
-func (c twoCities) loseCanary(how string) (bringBack func()) {
-	t, link := c.hq.t, c.hq.linkTo(c.sz)
-	switch how {
-	case "frozen":
-		set := func(req *adminv1.SetFreezeRequest) {
-			_, err := c.sz.admin.SetFreeze(t.Context(), req)
-			must(t, err)
-		}
-		set(&adminv1.SetFreezeRequest{Reason: "stocktaking", Until: timestamppb.New(time.Now().Add(time.Hour))})
-		c.hq.describes("hq/sz", "stocktaking")
-		return func() { set(&adminv1.SetFreezeRequest{Thaw: true}) }
-	case "silent":
-		link.Silence()
-	default:
-		link.Cut()
-		c.hq.treeSays("sz-a", "unreachable")
-	}
-	return link.Heal
-}
-
-// statusAsks waits until the decisions of `status` about a rollout have some words. Without words, there must be none.
-func (p startedRollout) statusAsks(words ...string) {
-	p.hq.t.Helper()
-	p.until(fmt.Sprint("status says ", words), func(r *catalogv1.Rollout) error {
-		tree, err := ask[view.Tree](p.hq, "tree")
-		if err != nil {
-			return err
-		}
-		rollouts := view.RolloutsOf(&adminv1.RolloutsResponse{Rollouts: []*catalogv1.Rollout{r}})
-		text := fmt.Sprint(view.StatusOf(tree, rollouts, view.Conflicts{}, view.Deletions{}).Decisions)
-		if len(words) == 0 && strings.Contains(text, p.id) {
-			return fmt.Errorf("it says %s", text)
-		}
-		return says(text, words...)
-	})
-}
-
-func (p startedRollout) skip(group string) {
-	p.hq.t.Helper()
-	_, err := p.hq.admin.SteerRollout(p.hq.t.Context(), &adminv1.SteerRolloutRequest{Id: p.id, Verb: "skip", Group: group})
-	must(p.hq.t, err)
-}
 
 // TestCanary_Returns: nobody gets a release while its canary is away, even past the deadline. When the canary is back,
 // the rollout continues by itself.
@@ -230,17 +160,6 @@ func TestRollback_LeftBehind(t *testing.T) {
 			})
 		})
 	}
-}
-
-// setRings gives hq/sz a ring, hq/hn the ring canary, and headquarters the ring main. It returns what apply prints.
-func (c twoCities) setRings(sz string) string {
-	return c.hq.applyGroups(false, "{groups: [hq/sz], labels: {ring: "+sz+"}}",
-		"{groups: [hq/hn], labels: {ring: canary}}", "{groups: [hq], labels: {ring: main}}")
-}
-
-func (c twoCities) promoteByRings() startedRollout {
-	return c.hq.promote("prod/web:2", "live", "{name: canary, selector: {matchLabels: {ring: canary}}, soak: 1h}",
-		"{name: main, selector: {matchLabels: {ring: main}}}")
 }
 
 // TestLabels_NotReceivedYet: a plan selects a group by the labels that headquarters has set. The group does not join the

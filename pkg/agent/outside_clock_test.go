@@ -5,71 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-const oneDay = 24 * time.Hour
-
-// renewingTree is a tree of supervised sites whose certificates last an hour, and renew.
-type renewingTree struct {
-	t     *testing.T
-	dir   string
-	sites map[string]*site
-}
-
-// startRenewing starts sites that are named as GROUP/SITE.
-func startRenewing(t *testing.T, paths ...string) *renewingTree {
-	f := &renewingTree{t: t, dir: t.TempDir()}
-	must(t, identity.InitCA(f.dir+"/ca", "example.com"))
-	var specs []spec
-	for _, path := range paths {
-		id := identity.ID{Group: filepath.Dir(path), Site: filepath.Base(path)}
-		files := f.issue(id, time.Hour)
-		extra := fmt.Sprintf("tls: {cert: %s, key: %s, ca: %s, trustDomain: example.com, renew: true}\n", files.Cert, files.Key, files.CA)
-		if id.Group == "hq" {
-			extra += fmt.Sprintf("authority: {dir: %s/ca, lifetime: 1h}\n", f.dir)
-		}
-		specs = append(specs, spec{name: id.Site, group: id.Group, supervised: true, extra: extra})
-	}
-	f.sites = start(t, specs...)
-	return f
-}
-
-func (f *renewingTree) issue(id identity.ID, life time.Duration) identity.Files {
-	out := filepath.Join(f.dir, id.Site+id.User)
-	must(f.t, identity.Issue(f.dir+"/ca", id, identity.IssueOptions{OutDir: out, TTL: life}))
-	return identity.Files{Cert: out + "/tls.crt", Key: out + "/tls.key", CA: out + "/ca.crt"}
-}
-
-// delivers pushes an image at headquarters, and waits until all sites have it.
-func (f *renewingTree) delivers(ref string) {
-	f.t.Helper()
-	digest := f.sites["hq-a"].push(ref, image(1<<10, 1))
-	for _, s := range f.sites {
-		s.shows(ref, digest)
-	}
-}
-
-func (s *site) bootsWithClock(wrong time.Duration) {
-	s.stop()
-	s.host.SetClock(wrong)
-	s.start()
-}
-
-// pinFor pins a new image, and returns its digest.
-func (s *site) pinFor(d time.Duration) string {
-	digest := s.pushByDigest("ops/operand", image(100, 1))
-	s.pinIDs(d, map[string]string{"hq.example/ops/operand@" + digest: "pinned"})
-	return digest
-}
 
 func TestClock_WrongAtAnyTier(t *testing.T) {
 	for _, at := range []string{"hq-a", "gd", "sz"} {

@@ -1,58 +1,20 @@
 package agent
 
 import (
-	"io/fs"
 	"maps"
 	"net/http"
-	"os"
 	"path"
-	"path/filepath"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// collects makes an embedded registry collect its garbage all the time.
-const collects = ", gc: {interval: 500ms, grace: 500ms}"
-
-// collected waits for a collection that may take all that the registry has now. The kernel gives files the real
-// time, which is far ahead, so they get the virtual one first.
-func (s *site) collected() {
-	s.t.Helper()
-	synctest.Wait()
-	now := time.Now()
-	must(s.t, filepath.WalkDir(s.stored(""), func(path string, _ fs.DirEntry, _ error) error {
-		_ = os.Chtimes(path, now, now) // it may be gone
-		return nil
-	}))
-	time.Sleep(time.Second) // longer than the grace period
-	until(s.t, "a collection at "+s.name, func() bool {
-		return sum("fanout_registry_collection_last_timestamp_seconds", s) > float64(now.Unix()+2)
-	})
-}
-
-// holdFiles returns the directories of the holds in the site's registry.
-func (s *site) holdFiles() []string {
-	pullable, _ := filepath.Glob(s.stored("repositories/*/*/_manifests/tags/" + registry.HoldPrefix + "*"))
-	private, _ := filepath.Glob(s.stored("repositories/" + registry.HeldRepository + "/_manifests/tags/*"))
-	return append(pullable, private...)
-}
-
-// stores reports whether the last layer of an image is on the disk of the site's registry.
-func (s *site) stores(img registrytest.Image) bool {
-	_, err := os.Stat(s.stored(blobFile(registry.DigestOf(img.Blobs[len(img.Blobs)-1]))))
-	return err == nil
-}
 
 // Unpublished content stays as long as the deletion can be undone, and leaves the disk when its hold has ended. After
 // that, it can be published again like any other content.

@@ -3,7 +3,6 @@ package agent
 import (
 	"bytes"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
@@ -11,43 +10,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
-
-// sign pushes a referrer as a client does: by its digest, and then into the fallback tag.
-func (s *site) sign(repo string, subject registry.Manifest, note string) registry.Manifest {
-	s.t.Helper()
-	signature := registrytest.NewArtifact("application/vnd.example.signature", note, &subject)
-	s.push(repo+":", signature)
-	return signature.Manifest
-}
-
-// listOnly overwrites the fallback tag of a subject, like a client that doesn't know the other entries.
-func (s *site) listOnly(repo string, subject registry.Manifest, referrers ...registry.Manifest) {
-	s.t.Helper()
-	list := registrytest.NewIndex(referrers...)
-	list.Content = bytes.ReplaceAll(list.Content, []byte(`"size"`), []byte(`"artifactType":"application/vnd.example.signature","size"`))
-	list.Digest = registry.DigestOf(list.Content)
-	must(s.t, s.registry.PutManifest(s.t.Context(), repo, strings.Replace(subject.Digest, ":", "-", 1), list))
-}
-
-// hasReferrers waits until the site lists exactly these referrers of a subject, and reads them.
-func (s *site) hasReferrers(repo string, subject registry.Manifest, referrers ...registry.Manifest) {
-	s.t.Helper()
-	eventually(s.t, s.name+" lists the referrers in "+repo, func() error {
-		list, err := s.registry.Referrers(s.t.Context(), repo, subject.Digest)
-		lacks := func(m registry.Manifest) bool {
-			return !slices.ContainsFunc(list, func(d *registry.Descriptor) bool {
-				return d.GetDigest() == m.Digest && d.GetArtifactType() != "" && d.GetSize() > 0
-			})
-		}
-		if len(list) != len(referrers) || slices.ContainsFunc(referrers, lacks) {
-			return fmt.Errorf("it lists %v: %v", list, err)
-		}
-		return nil
-	})
-	for _, m := range referrers {
-		s.intact(repo, m.Digest)
-	}
-}
 
 // oddArtifact has unusual white space and an unknown field, which must be preserved.
 func oddArtifact(layerType string, layers ...string) (img registrytest.Image) {

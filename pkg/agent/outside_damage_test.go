@@ -4,43 +4,15 @@ import (
 	"errors"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// stored returns the path of a file in the storage of the site's registry.
-func (s *site) stored(path string) string {
-	dir := "data/registry"
-	if s.own {
-		dir = "registry"
-	}
-	return filepath.Join(s.dir, dir, "data/docker/registry/v2", path)
-}
-
-func blobFile(digest string) string {
-	return "blobs/sha256/" + digest[7:9] + "/" + digest[7:] + "/data"
-}
-
-// powerCut restarts the site's agent without its cache and its spool, and cuts files of its registry to a size meanwhile.
-func (s *site) powerCut(size int64, files ...string) {
-	s.t.Helper()
-	s.kill()
-	for _, file := range files {
-		must(s.t, os.Truncate(s.stored(file), size))
-	}
-	must(s.t, os.RemoveAll(filepath.Join(s.dir, "data/store/spool")))
-	must(s.t, os.WriteFile(filepath.Join(s.dir, "data/store/cache.open"), []byte("an earlier boot"), 0o600))
-	s.start()
-	eventually(s.t, s.name+" is ready", func() error { _, err := s.get("/readyz"); return err })
-}
 
 // A new image has a layer of which the registry has a cut file. The embedded registry gets the layer again.
 func TestDamage_NewImage(t *testing.T) {

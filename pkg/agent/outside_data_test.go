@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -15,56 +14,14 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
-	bolt "go.etcd.io/bbolt"
-	"google.golang.org/protobuf/encoding/protodelim"
-	"google.golang.org/protobuf/proto"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/testing/stalepage"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-func (s *site) dataPath(name string) string { return filepath.Join(s.dir, "data", name) }
-
-// putInDatabase changes a database of a stopped agent.
-func (s *site) putInDatabase(name, bucket, key, value string) {
-	s.t.Helper()
-	db, err := bolt.Open(s.dataPath(name), 0o600, nil)
-	must(s.t, err)
-	must(s.t, db.Update(func(tx *bolt.Tx) error { return tx.Bucket([]byte(bucket)).Put([]byte(key), []byte(value)) }))
-	must(s.t, db.Close())
-}
-
-// appendToLog adds an entry to the raft log of a stopped agent.
-func (s *site) appendToLog(kind raft.LogType, data []byte) {
-	s.t.Helper()
-	log, err := raftboltdb.NewBoltStore(s.dataPath("raft/raft.db"))
-	must(s.t, err)
-	index, err := log.LastIndex()
-	var last raft.Log
-	must(s.t, errors.Join(err, log.GetLog(index, &last)))
-	must(s.t, log.StoreLog(&raft.Log{Index: index + 1, Term: last.Term, Type: kind, Data: data}))
-	must(s.t, log.Close())
-}
-
-// databaseFiles returns the content of all files in raft and store, by path.
-func (s *site) databaseFiles() map[string][]byte {
-	files := map[string][]byte{}
-	for _, dir := range []string{"raft", "store"} {
-		must(s.t, filepath.WalkDir(s.dataPath(dir), func(path string, e fs.DirEntry, err error) error {
-			if err == nil && e.Type().IsRegular() {
-				files[path], err = os.ReadFile(path)
-			}
-			return err
-		}))
-	}
-	return files
-}
 
 func TestDamage_StalePages(t *testing.T) {
 	for _, name := range []string{"raft/raft.db", "store/meta.db", "store/cache.db"} {
@@ -132,30 +89,6 @@ func TestDamage_DivergedMemberKeepsServing(t *testing.T) {
 		city.shows("app/web:1", one)
 	})
 }
-
-func (s *site) writeNewerStore() { s.putInDatabase("store/meta.db", "state", "format", "2") }
-
-func (s *site) writeNewerEntry() {
-	data, err := proto.Marshal(&catalogv1.Command{Level: catalog.FeatureLevel + 1})
-	must(s.t, err)
-	s.appendToLog(raft.LogCommand, data)
-}
-
-func (s *site) writeSnapshot(level uint32, items ...*catalogv1.SnapshotItem) {
-	snapshots, err := raft.NewFileSnapshotStore(s.dataPath("raft"), 2, io.Discard)
-	must(s.t, err)
-	sink, err := snapshots.Create(1, 1000, 9, raft.Configuration{}, 1, nil)
-	must(s.t, err)
-	header := &catalogv1.SnapshotHeader{Format: 2, Level: level, Position: &catalogv1.Position{}}
-	first := &catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Header{Header: header}}
-	for _, item := range append([]*catalogv1.SnapshotItem{first}, items...) {
-		_, err = protodelim.MarshalTo(sink, item)
-		must(s.t, err)
-	}
-	must(s.t, sink.Close())
-}
-
-func (s *site) writeNewerSnapshot() { s.writeSnapshot(catalog.FeatureLevel + 1) }
 
 const newerData, wayBack = "data of a newer version", "Go back to an earlier version"
 

@@ -4,17 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"strings"
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // TestManifestsComeThroughTheCarrier: some manifests don't come with their record, here because one is too
@@ -146,19 +143,6 @@ func testMemberWithAnotherFileIsDegraded(t *testing.T) {
 	})
 }
 
-// sharedDirectory returns the configuration keys of embedded registries that share a directory.
-func sharedDirectory(t *testing.T) string { return fmt.Sprintf(", shared: nas, data: %q", t.TempDir()) }
-
-// received returns how many bytes of blobs sites have got from others.
-func received(sites ...*site) (n float64) {
-	for _, s := range sites {
-		upstream, _ := s.metric(`fanout_transfer_received_bytes_total{source="upstream"}`)
-		member, _ := s.metric(`fanout_transfer_received_bytes_total{source="fellow"}`)
-		n += upstream + member
-	}
-	return n
-}
-
 // TestStaged_OtherRegistries: staged content, its promotion and its rollback work if two members share a
 // storage, and if the registry has its own process.
 func TestStaged_OtherRegistries(t *testing.T) { inWorld(t, testStagedOtherRegistries) }
@@ -244,19 +228,5 @@ func testSharedStorageHeadquarters(t *testing.T) {
 		if n := received(s); n > 0 {
 			t.Errorf("%s took %v bytes of what its registry shows", s.name, n)
 		}
-	}
-}
-
-// notify reports a push to an agent, like a registry.
-func (s *site) notify(repo, tag, digest string) {
-	s.t.Helper()
-	body := fmt.Sprintf(`{"events": [{"id": "1", "timestamp": %q, "action": "push",
-		"target": {"mediaType": %q, "digest": %q, "repository": %q, "tag": %q}}]}`,
-		time.Now().Format(time.RFC3339Nano), registry.MediaTypeOCIManifest, digest, repo, tag)
-	resp, err := s.http.Post("http://"+s.host.Addr(7402)+"/hooks/distribution", "application/json", strings.NewReader(body))
-	must(s.t, err)
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		s.t.Fatalf("the hook of %s says %s", s.name, resp.Status)
 	}
 }

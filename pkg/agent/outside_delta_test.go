@@ -2,16 +2,12 @@ package agent
 
 import (
 	"bytes"
-	"compress/gzip"
 	"context"
 	"fmt"
-	"io/fs"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -20,73 +16,12 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
-
-	"github.com/fanout-io/fanout/internal/files/atomicfile"
-	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
-)
-
-// thinLink is the rate of a link on which deltas pay, in bytes per second.
-const thinLink = 128 << 10
-
-// appLayer returns a version of a layer of about 250 kB, compressed as Docker does. Each version changes 1 kB.
-func appLayer(version int) []byte {
-	layer, found := appLayers.Load(version)
-	if !found {
-		layer = newAppLayer(version)
-		appLayers.Store(version, layer)
-	}
-	return bytes.Clone(layer.([]byte))
-}
-
-// appLayers has the layers by version. Many tests need the same ones, and compressing them takes long.
-var appLayers sync.Map
-
-func newAppLayer(version int) []byte {
-	random := rand.New(rand.NewPCG(1, 1))
-	var text, layer bytes.Buffer
-	for text.Len() < 600_000 {
-		fmt.Fprintf(&text, "value%x = %d\n", random.Uint32(), random.IntN(1000))
-	}
-	for v := range version {
-		copy(text.Bytes()[(v+1)*20_000:], registrytest.Bytes(uint64(v), 1000))
-	}
-	w := gzip.NewWriter(&layer)
-	_, _ = w.Write(text.Bytes())
-	_ = w.Close()
-	return layer.Bytes()
-}
-
-// appImage returns a version of an image: a layer that never changes, and appLayer.
-func appImage(version int) registrytest.Image {
-	return registrytest.NewImage(uint64(version), registrytest.Bytes(7, 40_000), appLayer(version))
-}
-
-// thin slows down the link to a group, and returns its way down.
-func (s *site) thin(parent, group string) *world.Way {
-	link := s.world.Link(parent, group)
-	link.Shape(thinLink, 10*time.Millisecond)
-	return link.Forward
-}
-
-// sum returns the sum of a metric at some sites.
-func sum(name string, sites ...*site) (n float64) {
-	for _, s := range sites {
-		v, _ := s.metric(name)
-		n += v
-	}
-	return n
-}
-
-const (
-	deltasMade    = `fanout_delta_made_total{result="made"}`
-	layersRebuilt = `fanout_delta_layers_total{result="rebuilt"}`
-	layersFailed  = `fanout_delta_layers_total{result="failed"}`
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/transfer/v1"
 )
 
 // TestDelta: an update crosses each link as one delta, which headquarters makes once. A city without deltas gets the whole
@@ -262,30 +197,6 @@ func TestDelta_SlowEnds(t *testing.T) {
 				})
 			})
 		}
-	}
-}
-
-// hangOn makes a site's fake registry hang in reads of a blob, until repair is called.
-func (s *site) hangOn(blob []byte) (repair func()) {
-	return s.faulty.AddFault(harbortest.Fault{Hang: true, Match: func(r *http.Request) bool {
-		return r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, registry.DigestOf(blob))
-	}})
-}
-
-// replaceBlob replaces a blob in the files of a site's embedded registry. It does so atomically, because an agent drops a
-// blob that it finds with the wrong size.
-func (s *site) replaceBlob(digest string, content []byte) {
-	s.t.Helper()
-	found := false
-	must(s.t, filepath.WalkDir(s.dir, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() || !strings.HasSuffix(path, digest[len("sha256:"):]+"/data") {
-			return nil
-		}
-		found = true
-		return atomicfile.Replace(path, content, 0o600)
-	}))
-	if !found {
-		s.t.Fatalf("%s has no file for %s", s.name, digest)
 	}
 }
 

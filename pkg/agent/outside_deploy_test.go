@@ -9,10 +9,9 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // shop is a product with images and the artifact prod/deploy. It records the order in which their tags move at gd.
@@ -92,11 +91,6 @@ func (s *shop) released() startedRollout {
 func (s *shop) rollBack(p startedRollout) {
 	s.delay("deploy")
 	p.steer("rollback")
-}
-
-func (p startedRollout) ends(phase string) {
-	p.hq.t.Helper()
-	eventually(p.hq.t, "the end", func() error { return says(p.document().Phase, phase) })
 }
 
 // expect checks which tags have moved since the last call, once two minutes have passed.

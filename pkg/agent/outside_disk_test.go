@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -9,85 +8,14 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
-	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
-	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// harms are what a power cut does to a file.
-var harms = map[string]func(content []byte) []byte{
-	"empty": func([]byte) []byte { return nil },
-	"short": func(b []byte) []byte { return b[:len(bytes.TrimRight(b, "\x00"))/2] },
-	"zeros": func(b []byte) []byte { clear(b[min(8192, len(b)/2):]); return b },
-}
-
-func (s *site) damage(name, harm string) {
-	s.t.Helper()
-	path := filepath.Join(s.dir, "data", name)
-	content, err := os.ReadFile(path)
-	must(s.t, err)
-	must(s.t, os.WriteFile(path, harms[harm](content), 0o600))
-}
-
-// disk decides the result of each operation of some sites' disks.
-type disk struct {
-	fault atomic.Pointer[func(site, op string) error]
-}
-
-func (d *disk) set(f func(site, op string) error) { d.fault.Store(&f) }
-
-// specs returns supervised members of a group that use the disk.
-func (d *disk) specs(group string, names ...string) (out []spec) {
-	for _, name := range names {
-		out = append(out, spec{name: name, group: group, supervised: true, edit: func(_ *config.Config, e *env.Env) {
-			e.DiskFault = func(op string) error {
-				if f := d.fault.Load(); f != nil && *f != nil {
-					return (*f)(name, op)
-				}
-				return nil
-			}
-		}})
-	}
-	return out
-}
-
-func (d *disk) startPair(t *testing.T) (hq, city *site) {
-	sites := start(t, append(d.specs("hq", "hq-a"), d.specs("hq/c", "c")...)...)
-	return sites["hq-a"], sites["c"]
-}
-
-// member returns a member that matches, as this site lists it.
-func (s *site) member(match func(*adminv1.MemberInfo) bool) (found *adminv1.MemberInfo) {
-	s.t.Helper()
-	until(s.t, "a member is listed", func() bool {
-		resp, _ := s.admin.Members(s.t.Context(), &adminv1.MembersRequest{})
-		if i := slices.IndexFunc(resp.GetMembers(), match); i >= 0 {
-			found = resp.GetMembers()[i]
-		}
-		return found != nil
-	})
-	return found
-}
-
-func leadsGroup(m *adminv1.MemberInfo) bool { return m.GetRole() == "root" }
-
-// notReady waits until /readyz fails with some words.
-func (s *site) notReady(words ...string) {
-	s.t.Helper()
-	eventually(s.t, s.name+" is not ready", func() error {
-		_, err := s.get("/readyz?verbose")
-		return says(fmt.Sprint(err), append(words, "503")...)
-	})
-}
 
 func TestDamage_EachFileOfACity(t *testing.T) {
 	for harm := range harms {

@@ -12,11 +12,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // historyIs compares the episodes of a group or site, without decisions, and returns them.
@@ -40,14 +39,6 @@ func historyIs(t *testing.T, c adminv1.AdminServiceClient, of string, want ...st
 		t.Fatalf("the history of %q is %q, want %q", of, got, want)
 	}
 	return all
-}
-
-// stepByStep does each step, and lets two minutes pass after it.
-func stepByStep(steps ...func()) {
-	for _, step := range steps {
-		step()
-		time.Sleep(2 * time.Minute)
-	}
 }
 
 func TestEpisodes_ANight(t *testing.T) {

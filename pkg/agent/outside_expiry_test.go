@@ -2,52 +2,14 @@ package agent
 
 import (
 	"errors"
-	"fmt"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-const quickSweeps = "sweep: {interval: 10s}\n"
-
-// retain deletes tags as a retention rule does: without a notification.
-func (s *site) retain(refs ...string) {
-	for _, ref := range refs {
-		repo, tag, _ := strings.Cut(ref, ":")
-		s.faulty.SetTag(repo, tag, "")
-	}
-}
-
-// record waits until a ref is live, expired or deleted in the site's catalog.
-func (s *site) record(ref, want string) {
-	s.t.Helper()
-	eventually(s.t, ref+" is "+want, func() error {
-		stream, err := s.admin.Images(s.t.Context(), &adminv1.ImagesRequest{All: true})
-		got := "unknown"
-		for err == nil {
-			var m *adminv1.ImagesResponse
-			switch m, err = stream.Recv(); {
-			case m.GetRef() != ref:
-			case m.GetExpired():
-				got = "expired"
-			case m.GetDeleted():
-				got = "deleted"
-			default:
-				got = "live"
-			}
-		}
-		if got != want {
-			return errors.Join(fmt.Errorf("it is %s", got), err)
-		}
-		return nil
-	})
-}
 
 func TestExpiry_SitesKeepWhatHeadquartersDeletes(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
@@ -179,13 +141,6 @@ func TestExpiry_RecordLeavesWhenNoSiteHasIt(t *testing.T) {
 		hq.quiet("app/web:1", hq.push("app/web:1", one))
 		must(t, c.gone("app/web:2"))
 	})
-}
-
-// warnings returns how many events of a site have a reason.
-func (s *site) warnings(reason string) int {
-	events, err := s.get("/api/v1/events")
-	must(s.t, err)
-	return strings.Count(events, `"`+reason+`"`)
 }
 
 // A site warns when its newest image goes, also if that has expired. A promotion onto an expired tag does not bring the old

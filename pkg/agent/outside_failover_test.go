@@ -8,37 +8,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // These tests make the calls of a client that turns to another member when its own has failed.
-
-// threeMembers starts a headquarters whose members are like one spec, and a province.
-func threeMembers(t *testing.T, like spec) (a, b, c *site) {
-	specs := []spec{{name: "gd-a", group: "hq/gd"}}
-	for _, name := range []string{"hq-a", "hq-b", "hq-c"} {
-		like.name, like.group = name, "hq"
-		specs = append(specs, like)
-	}
-	sites := start(t, specs...)
-	sites["hq-b"].answersForGroup()
-	sites["hq-b"].treeSays("gd-a", "synced")
-	return sites["hq-a"], sites["hq-b"], sites["hq-c"]
-}
-
-var askMembers = &adminv1.VersionRequest{Members: true, Confirm: true}
-
-// answersForGroup waits until a client would choose a member of three.
-func (s *site) answersForGroup() {
-	s.t.Helper()
-	eventually(s.t, s.name+" is ready for clients", func() error {
-		v, err := s.admin.Version(s.t.Context(), askMembers)
-		if err == nil && (v.GetUnavailable() != "" || len(v.GetMemberAddresses()) != 3) {
-			return fmt.Errorf("it says %v", v)
-		}
-		return err
-	})
-}
 
 func TestClientFailover_SeparateRegistries(t *testing.T) { inWorld(t, testClientFailoverSeparate) }
 

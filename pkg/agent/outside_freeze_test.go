@@ -7,33 +7,14 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 const frozenCity = "hq/gd/sz"
-
-// freezes freezes a group for some time, or thaws it if that is 0.
-func (s *site) freezes(group string, d time.Duration) {
-	s.t.Helper()
-	eventually(s.t, "the freeze changes", func() error {
-		_, err := s.admin.SetFreeze(s.t.Context(), &adminv1.SetFreezeRequest{
-			Group: group, Thaw: d == 0, Reason: "the fair", Until: timestamppb.New(time.Now().Add(d))})
-		return err
-	})
-}
-
-// dies ends the agent and removes its data, which includes an embedded registry.
-func (s *site) dies() {
-	s.kill()
-	must(s.t, os.RemoveAll(s.dataPath("")))
-}
 
 func startWithCity(t *testing.T, members ...spec) (hq, gd, city *site) {
 	specs := []spec{{name: "hq-a", group: "hq"}, {name: "gd-a", group: "hq/gd"}}

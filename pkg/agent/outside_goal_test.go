@@ -6,21 +6,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
-	"github.com/fanout-io/fanout/internal/rules/waitgoal"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// awaits publishes a ref, and checks how many sites have it and are skipped when the wait ends.
-func (s *site) awaits(ref string, goal *adminv1.WaitGoal, met bool, ready, offline int) {
-	s.t.Helper()
-	all, err := s.publishes(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal})
-	must(s.t, err)
-	r := waitgoal.Judge(goal, all[len(all)-1].GetWhere())
-	if r.Met() != met || r.Delivered != ready || len(r.Offline) != offline {
-		s.t.Fatalf("%s with %v: %+v", ref, goal, r)
-	}
-}
 
 func TestPublishGoal(t *testing.T) { inWorld(t, testPublishGoal) }
 

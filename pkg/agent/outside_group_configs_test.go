@@ -7,40 +7,9 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
-	"github.com/fanout-io/fanout/pkg/plan"
-	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// applyGroups sets Group documents with some specs, which are named g0, g1 and so on. It returns what the check has said.
-func (s *site) applyGroups(allowRemovals bool, specs ...string) string {
-	s.t.Helper()
-	req := &adminv1.SetGroupConfigsRequest{Configs: &catalogv1.GroupConfigs{AllowRemovals: allowRemovals}}
-	for i, spec := range specs {
-		c, err := plan.ParseGroup("f", fmt.Appendf(nil, "{apiVersion: fanout/v1, kind: Group, metadata: {name: g%d}, spec: %s}", i, spec))
-		must(s.t, err)
-		req.Configs.Configs = append(req.Configs.Configs, c)
-	}
-	checked, err := s.admin.CheckSettings(s.t.Context(), &adminv1.CheckSettingsRequest{Groups: req})
-	must(s.t, err)
-	_, err = s.admin.SetGroupConfigs(s.t.Context(), req)
-	must(s.t, err)
-	return strings.Join(checked.GetWarnings(), "\n") + view.Applied{Effects: view.EffectsOf(checked)}.Text(view.Style{})
-}
-
-// describes waits until the description of a group has some words, with single spaces between the columns.
-func (s *site) describes(group string, words ...string) {
-	s.t.Helper()
-	eventually(s.t, "describe "+group, func() error {
-		d, err := s.admin.Describe(s.t.Context(), &adminv1.DescribeRequest{Name: group})
-		if err != nil {
-			return err
-		}
-		return says(strings.Join(strings.Fields(view.DescribeOf(d).Text(view.Style{})), " "), words...)
-	})
-}
 
 // TestGroupConfigs: groups follow headquarters without a restart, except in what their own files set. One that joins later
 // gets nothing else, and neither does its province.

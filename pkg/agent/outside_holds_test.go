@@ -4,89 +4,18 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"testing"
 	"time"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-const heldRef, heldRepo = "prod/web:stable", "prod/web"
-
-// withHarborBelow starts headquarters and a province with a Harbor, and more sites.
-func withHarborBelow(t *testing.T, holds string, more ...spec) (hq, gd *site, all map[string]*site) {
-	const often = "sweep: {interval: 20s}\n"
-	all = start(t, append(more, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true, extra: often + holds})...)
-	gd = all["gd-a"]
-	gd.kill()
-	gd.faulty.RemoveRepositories()
-	gd.faulty.Turn(func(k *harbortest.Knobs) { k.Plain, k.DeleteRight = false, true })
-	gd.settings = strings.Replace(gd.settings, "type: oci", "type: harbor", 1)
-	gd.start()
-	until(t, "gd-a knows its sources", func() bool { return len(gd.agent.Node.Roster().Parents) > 0 })
-	return all["hq-a"], gd, all
-}
-
-// holdsAre waits until the holds of heldRepo in a site's Harbor are those of some digests, all in one place.
-func (s *site) holdsAre(place string, digests ...string) {
-	s.t.Helper()
-	want := map[string]string{}
-	for _, d := range digests {
-		want[local.HoldRef(place, heldRepo, d).String()] = d
-	}
-	eventually(s.t, "the holds of "+s.name, func() error {
-		got := s.faulty.Tags()
-		maps.DeleteFunc(got, func(ref, _ string) bool {
-			return !strings.HasPrefix(ref, registry.HeldRepository+":") && !strings.Contains(ref, registry.HoldPrefix)
-		})
-		if !maps.Equal(got, want) {
-			return fmt.Errorf("they are %v, want %v", got, want)
-		}
-		return nil
-	})
-}
-
-// collect removes an image from heldRepo, as the garbage collection does with one that has no tag.
-func (s *site) collect(img registrytest.Image) {
-	s.faulty.RemoveManifest(heldRepo, img.Manifest.Digest)
-	for _, b := range img.Blobs {
-		s.faulty.RemoveBlob(heldRepo, registry.DigestOf(b))
-	}
-}
-
-func (s *site) unpublish(ref string) {
-	s.t.Helper()
-	_, err := s.admin.Unpublish(s.t.Context(), &adminv1.UnpublishRequest{Ref: ref})
-	must(s.t, err)
-}
-
-// saysOfHolds checks the state and the words of doctor's check of holds.
-func (s *site) saysOfHolds(words ...string) {
-	s.t.Helper()
-	must(s.t, says(s.checkOfHolds(), words...))
-}
-
-func (s *site) checkOfHolds() string {
-	s.t.Helper()
-	answers, err := s.admin.Doctor(s.t.Context(), &adminv1.DoctorRequest{})
-	must(s.t, err)
-	r, err := answers.Recv()
-	must(s.t, err)
-	i := slices.IndexFunc(r.GetChecks(), func(c *adminv1.Check) bool { return c.GetName() == "holds" })
-	if i < 0 {
-		s.t.Fatalf("holds are not checked: %v", r)
-	}
-	return r.GetChecks()[i].String()
-}
 
 // TestHolds_Staged: private staged content can't be pulled, reaches a city, and counts against the team's quota only when
 // its tag is about to move. A rollback needs no transfer after a garbage collection.

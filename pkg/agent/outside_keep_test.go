@@ -8,11 +8,9 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
-	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // TestSiteShowsOnlySelectedTags: a filter limits a site and not the one below it. Headquarters knows that.
@@ -63,23 +61,6 @@ func testSignatureStaysUntilItsImageGoes(t *testing.T) {
 	gd.shows("app/web:latest", next)
 	time.Sleep(time.Second)
 	must(t, gd.gone(signature))
-}
-
-// holds waits until the site's catalog has a number of live records.
-func (s *site) holds(records int) {
-	s.t.Helper()
-	world.Eventually(s.t, time.Hour, func() error {
-		stream, err := s.admin.Images(s.t.Context(), &adminv1.ImagesRequest{Local: true})
-		n := -1
-		for ; err == nil; n++ {
-			_, err = stream.Recv()
-		}
-		if n != records {
-			time.Sleep(10 * time.Second)
-			return fmt.Errorf("%s has %d records (%w), want %d", s.name, n, err, records)
-		}
-		return nil
-	})
 }
 
 // TestCityHoldsOnlyWhatItKeeps: records leave when every member has removed their tags, and return when they are needed.

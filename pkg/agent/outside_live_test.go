@@ -1,59 +1,14 @@
 package agent
 
 import (
-	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-const everywhere = `{name: all, groups: ["**"]}`
-
-// startKeepingCity starts headquarters, a province, and a city that gets subscribe.keep from the settings.
-func startKeepingCity(t *testing.T, keep int) (hq, city *site) {
-	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
-	hq, city = sites["hq"], sites["sz"]
-	hq.treeSays("sz", "synced")
-	hq.applyGroups(false, fmt.Sprintf("{groups: ['hq/*/*'], subscribe: {keep: %d}}", keep))
-	hq.describes("hq/gd/sz", fmt.Sprint("subscribe.keep ", keep))
-	return hq, city
-}
-
-// build pushes a small image to each tag, a second apart, and returns the last digest.
-func (s *site) build(repo string, tags ...string) (digest string) {
-	for _, tag := range tags {
-		time.Sleep(time.Second)
-		digest = s.push(repo+":"+tag, image(100, 1))
-	}
-	return digest
-}
-
-// releaseTags returns the sorted tags of a repository, without signatures, pins and holds.
-func (s *site) releaseTags(repo string) (tags []string) {
-	for tag, err := range s.registry.Tags(s.t.Context(), repo) {
-		if err == nil && catalog.IsRelease(tag) && !registry.IsHoldTag(tag) {
-			tags = append(tags, tag)
-		}
-	}
-	slices.Sort(tags)
-	return tags
-}
-
-// settlesOn checks the tags of a repository after the time that a site needs to remove tags and their records.
-func (s *site) settlesOn(repo, want string) {
-	s.t.Helper()
-	time.Sleep(2 * time.Minute)
-	if got := strings.Join(s.releaseTags(repo), " "); got != want {
-		s.t.Fatalf("%s has the tags %q of %s, want %q", s.name, got, repo, want)
-	}
-}
 
 // TestKeep_OnlyWhatHasArrivedCounts: the old images and their signatures outlast a shut link and a restart, and then leave
 // one by one.

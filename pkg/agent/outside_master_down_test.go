@@ -1,53 +1,16 @@
 package agent
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"testing"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
-	"github.com/fanout-io/fanout/internal/rules/waitgoal"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// publishSkippingOffline publishes a ref, and wants two copies, with those at the given sites below headquarters.
-func (s *site) publishSkippingOffline(ref, digest string, below ...string) {
-	s.t.Helper()
-	goal := &adminv1.WaitGoal{SkipOffline: true, Staged: true}
-	all, err := s.publishes(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal})
-	must(s.t, err)
-	last := all[len(all)-1]
-	met := waitgoal.Judge(goal, last.GetWhere()).Met()
-	if !met || last.GetDigest() != digest || last.GetCopies() != 2 || !slices.Equal(last.GetCopiesBelow(), below) {
-		s.t.Fatalf("%s, want %s with copies at %v: %v", ref, digest, below, last)
-	}
-}
-
-// publishKeepsWaiting wants a publish to be still running after a minute, with a note that contains all words.
-func (s *site) publishKeepsWaiting(req *adminv1.PublishRequest, words ...string) {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
-	defer cancel()
-	stream, err := s.admin.Publish(ctx, req)
-	must(s.t, err)
-	note := ""
-	for err == nil {
-		var p *adminv1.PublishResponse
-		if p, err = stream.Recv(); err == nil {
-			note = p.GetMessage()
-		}
-	}
-	isCode(s.t, "the publish", err, codes.DeadlineExceeded)
-	must(s.t, says(note, words...))
-}
 
 func TestMasterDown_Pipelines(t *testing.T) {
 	for name, begin := range masterOutages {

@@ -14,69 +14,11 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/internal/testing/world"
-	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// masters is a headquarters of two registries and a witness, with a province.
-type masters struct {
-	a, b, w, gd *site
-	pushed      map[string]string // what all registries should show
-}
-
-// startMasters starts the sites with registries of one kind.
-func startMasters(t *testing.T, kind spec) *masters {
-	as := func(name, group string) spec { kind.name, kind.group = name, group; return kind }
-	all := start(t, as("hq-a", "hq"), as("hq-b", "hq"), spec{name: "hq-w", group: "hq", extra: witness}, as("gd-a", "hq/gd"))
-	return &masters{all["hq-a"], all["hq-b"], all["hq-w"], all["gd-a"], map[string]string{}}
-}
-
-func (m *masters) push(at *site, ref string) { m.pushed[ref] = at.push(ref, image(1<<10, 1)) }
-
-func (m *masters) equal(sites ...*site) {
-	m.a.t.Helper()
-	for _, s := range sites {
-		for ref, digest := range m.pushed {
-			s.shows(ref, digest)
-		}
-	}
-}
-
-// settled waits until all sites show all that was pushed, and headquarters says so.
-func (m *masters) settled() {
-	m.a.t.Helper()
-	m.equal(m.a, m.b, m.gd)
-	for ref, digest := range m.pushed {
-		m.a.quiet(ref, digest)
-	}
-}
-
-// lead makes the site the root of its group.
-func (s *site) lead() {
-	s.t.Helper()
-	eventually(s.t, s.name+" leads", func() error {
-		if s.agent.Node.IsRoot() {
-			return nil
-		}
-		_, err := s.admin.Lead(s.t.Context(), &adminv1.LeadRequest{Site: s.name})
-		return errors.Join(err, errors.New("not yet"))
-	})
-}
-
-// lists returns an error unless a digest is listed as the loser of a conflict.
-func (s *site) lists(loser string) error {
-	got, err := s.admin.Conflicts(s.t.Context(), &adminv1.ConflictsRequest{})
-	for _, c := range got.GetConflicts() {
-		if c.GetLoser().GetDigest() == loser {
-			return nil
-		}
-	}
-	return errors.Join(err, fmt.Errorf("%s has lost no conflict: %v", loser, got))
-}
 
 // Any one process may be down, at the root or not. What is pushed meanwhile is published by a working master. When the
 // process is back, all registries become equal without any command, and no conflict is listed.
@@ -215,8 +157,6 @@ func testNoPushIsLost(t *testing.T) {
 	m.settled()
 }
 
-func putsTag(r *http.Request) bool { return harbortest.On(http.MethodPut, "/app/web/manifests/1")(r) }
-
 // A master's agent is about to put the tag of a push at the other master. At that moment, a client pushes the tag here and
 // publishes it. The agent's put overwrites that push, but all registries end with it.
 func TestPublishDuringADelivery(t *testing.T) { inWorld(t, testPublishDuringADelivery) }
@@ -246,18 +186,6 @@ func testPublishDuringADelivery(t *testing.T) {
 	})
 	time.Sleep(3 * time.Second)
 	m.settled()
-}
-
-// startGatedMasters puts a gate between the agent hq-b and its registry, and delivers app/web:1.
-func startGatedMasters(t *testing.T) (*masters, *gate) {
-	m := startMasters(t, spec{own: true})
-	direct := "http://" + m.b.addr(5000)
-	g := newGate(t, direct)
-	m.b.restartWith(direct, g.url)
-	m.b.ready()
-	m.push(m.a, "app/web:1")
-	m.settled()
-	return m, g
 }
 
 // A conflict is resolved while a master still shows the push that lost, because its registry accepts no tags. At each

@@ -4,13 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // TestRegistryThatIsBackIsUsedAtOnce: when a registry works again, what failed is delivered at once, not at
@@ -111,20 +109,6 @@ func testDeletedAtOneEndPushedAtTheOther(t *testing.T) {
 		eventually(t, "the deleted tag is gone at "+s.name, func() error { return s.gone("app/web:only-gone") })
 	}
 	a.hasNoConflicts()
-}
-
-func (s *site) deleteTag(ref string) {
-	s.t.Helper()
-	time.Sleep(time.Millisecond) // as in push
-	repo, tag, _ := strings.Cut(ref, ":")
-	must(s.t, s.registry.DeleteTag(s.t.Context(), repo, tag))
-}
-
-func (s *site) hasNoConflicts() {
-	s.t.Helper()
-	if got, err := s.admin.Conflicts(s.t.Context(), &adminv1.ConflictsRequest{}); err != nil || len(got.GetConflicts()) > 0 {
-		s.t.Errorf("conflicts: %v, %v", got, err)
-	}
 }
 
 // TestReverseFetch: headquarters and a province lose their registries, and only a city still has what was

@@ -5,20 +5,9 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// status returns what fanoutctl status makes of the tree of a group.
-func (s *site) status(group string) view.Status {
-	s.t.Helper()
-	stream, err := s.admin.Tree(s.t.Context(), &adminv1.TreeRequest{Group: group})
-	must(s.t, err)
-	r, err := stream.Recv()
-	must(s.t, err)
-	return view.StatusOf(view.TreeOf(r), view.Rollouts{}, view.Conflicts{}, view.Deletions{})
-}
 
 // TestOutage_NewLeaders: three machines lose power, with leaders among them. A city at rest needs many seconds to find the
 // new leader. Meanwhile it is not blamed, and status does not say that all is well.

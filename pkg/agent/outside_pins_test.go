@@ -11,87 +11,13 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/types/known/durationpb"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
-	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// publishes returns the responses to a publish.
-func (s *site) publishes(req *adminv1.PublishRequest) (all []*adminv1.PublishResponse, err error) {
-	stream, err := s.admin.Publish(s.t.Context(), req)
-	for err == nil {
-		var p *adminv1.PublishResponse
-		if p, err = stream.Recv(); err == nil {
-			all = append(all, p)
-		}
-	}
-	if errors.Is(err, io.EOF) {
-		err = nil
-	}
-	return all, err
-}
-
-// pinIDs pins image IDs, and wants an outcome for each.
-func (s *site) pinIDs(least time.Duration, want map[string]string) {
-	s.t.Helper()
-	req := &adminv1.PublishRequest{}
-	if least > 0 {
-		req.PinFor = durationpb.New(least)
-	}
-	for id := range want {
-		req.ImageIds = append(req.ImageIds, id)
-	}
-	all, err := s.publishes(req)
-	if err != nil || len(all) != len(want)+1 {
-		s.t.Fatalf("%v, %v", all, err)
-	}
-	for _, p := range all[:len(want)] {
-		if p.GetOutcome() != want[p.GetImageId()] {
-			s.t.Errorf("got %v, want %s", p, want[p.GetImageId()])
-		}
-	}
-}
-
-func (s *site) pushByDigest(repo string, img registrytest.Image) string {
-	s.t.Helper()
-	registrytest.Push(s.t, s.registry, repo, img.Manifest.Digest, img)
-	return img.Manifest.Digest
-}
-
-// pushIndex pushes an index of images that the repository has.
-func (s *site) pushIndex(repo, reference string, parts ...registry.Manifest) string {
-	s.t.Helper()
-	index := registrytest.NewIndex(parts...)
-	if reference == "" {
-		reference = index.Digest
-	}
-	must(s.t, s.registry.PutManifest(s.t.Context(), repo, reference, index))
-	return index.Digest
-}
-
-func pinTag(repo, digest string) string { return catalog.PinRef(repo, digest).String() }
-
-// hasPins wants exactly the pins of some digests in the catalog.
-func (s *site) hasPins(digests ...string) {
-	s.t.Helper()
-	doc, err := ask[view.Images](s, "images")
-	must(s.t, err)
-	var pins []string
-	for _, image := range doc.Images {
-		if strings.Contains(image.Ref, "@") {
-			pins = append(pins, image.Ref)
-		}
-	}
-	if err := says(strings.Join(pins, " "), digests...); err != nil || len(pins) != len(digests) {
-		s.t.Fatalf("the pins are %v, want %v", pins, digests)
-	}
-}
 
 func TestPins_Life(t *testing.T) {
 	inWorld(t, func(t *testing.T) {

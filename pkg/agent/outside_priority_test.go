@@ -7,34 +7,12 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// takes returns how long after a change the site's fake registry shows a digest under a ref; "" means no tag.
-func (s *site) takes(ref, digest string, change func()) time.Duration {
-	s.t.Helper()
-	repo, tag, _ := strings.Cut(ref, ":")
-	began := time.Now()
-	for change(); s.faulty.Tag(repo, tag) != digest; time.Sleep(10 * time.Millisecond) {
-		if time.Since(began) > time.Minute {
-			s.t.Fatalf("%s does not show %q under %s", s.name, digest, ref)
-		}
-	}
-	return time.Since(began)
-}
-
-// release promotes refs as "stable" to all groups.
-func (s *site) release(urgent bool, refs ...string) startedRollout {
-	s.t.Helper()
-	got, err := s.admin.StartRollout(s.t.Context(), &adminv1.StartRolloutRequest{Refs: refs, As: "stable", Urgent: urgent})
-	must(s.t, err)
-	return startedRollout{s, got.GetRollout().GetId()}
-}
 
 // Two hops down, on links of 10 Mbit/s, nothing waits for a backlog in the same repository that has more refs than there
 // are workers and places.
@@ -100,14 +78,6 @@ func TestHotfixOvertakesBacklog(t *testing.T) {
 			return inState("waiting", "other images are fetched first")(w)
 		})
 	})
-}
-
-func (s *site) digestOf(ref string) string {
-	s.t.Helper()
-	repo, tag, _ := strings.Cut(ref, ":")
-	d, err := s.registry.Resolve(s.t.Context(), repo, tag)
-	must(s.t, err)
-	return d.GetDigest()
 }
 
 // On a link on which 1 MiB takes a minute, a new record does not wait for the delivery of its ref's earlier one.

@@ -15,15 +15,6 @@ import (
 // These tests give the rules for problems what real agents report. A problem that needs a long story is checked in the
 // test of that story. The invented facts of package problemtest only show how the views present a problem.
 
-// requireProblem waits for a problem, and checks its severity and some words of its ID and its summary.
-func (s *site) requireProblem(cause string, severity view.Severity, words ...string) {
-	s.t.Helper()
-	p := s.waitForProblem(cause)
-	if err := says(p.ID+" "+p.Summary, words...); err != nil || p.Severity != severity {
-		s.t.Errorf("want the severity %s and %q: %+v", severity, words, p)
-	}
-}
-
 func TestProblems_OfASite(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		fillRegistryDisk := func(cfg *config.Config, e *env.Env) {

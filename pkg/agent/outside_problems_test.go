@@ -9,45 +9,10 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
-	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// hasProblems waits until the site's metrics have exactly these problems, given by their labels.
-func (s *site) hasProblems(want ...string) {
-	s.t.Helper()
-	eventually(s.t, fmt.Sprint("the problems are ", want), func() error {
-		body, err := s.get("/metrics")
-		var got []string
-		for line := range strings.Lines(body) {
-			if labels, ok := strings.CutPrefix(line, "fanout_problems{"); ok && !strings.Contains(line, `"advice"`) {
-				got = append(got, strings.TrimSuffix(labels, "} 1\n"))
-			}
-		}
-		if err == nil && !slices.Equal(got, want) {
-			return fmt.Errorf("they are %q", got)
-		}
-		return err
-	})
-}
-
-// waitForProblem waits until the site lists a problem with a cause, and returns it.
-func (s *site) waitForProblem(cause string) (found view.Problem) {
-	s.t.Helper()
-	eventually(s.t, "there is the problem "+cause, func() error {
-		all := s.agent.overview.Problems()
-		i := slices.IndexFunc(all, func(p view.Problem) bool { return p.Cause == cause })
-		if i < 0 {
-			return fmt.Errorf("the problems are %+v", all)
-		}
-		found = all[i]
-		return nil
-	})
-	return found
-}
 
 func TestProblems_OneForEachMachine(t *testing.T) {
 	inWorld(t, func(t *testing.T) {

@@ -12,105 +12,13 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
-	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// startedRollout is a rollout that a user has started at headquarters.
-type startedRollout struct {
-	hq *site
-	id string
-}
-
-// promote starts a rollout of a ref with these waves, each a line of YAML.
-func (s *site) promote(ref, as string, waves ...string) (p startedRollout) {
-	s.t.Helper()
-	plan := "apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: plan}\nspec:\n  waves:\n  - " +
-		strings.Join(waves, "\n  - ") + "\n"
-	eventually(s.t, "the start", func() error { // a push may not be published yet
-		got, err := s.admin.StartRollout(s.t.Context(), &adminv1.StartRolloutRequest{
-			Refs: []string{ref}, As: as, Plan: []byte(plan), PlanName: "plan.yaml"})
-		p = startedRollout{s, got.GetRollout().GetId()}
-		return err
-	})
-	return p
-}
-
-func (s *site) setPolicy(p *catalogv1.Policy) {
-	s.t.Helper()
-	_, err := s.admin.SetPolicies(s.t.Context(), &adminv1.SetPoliciesRequest{Policies: []*catalogv1.Policy{p}})
-	must(s.t, err)
-}
-
-// stage sets a policy that delivers new pushes below prod/ as content without tags.
-func (s *site) stage() {
-	s.t.Helper()
-	s.setPolicy(&catalogv1.Policy{Name: "releases", Repositories: []string{"prod/**"}, Delivery: "staged"})
-}
-
-func (p startedRollout) steer(verb string) {
-	p.hq.t.Helper()
-	_, err := p.hq.admin.SteerRollout(p.hq.t.Context(), &adminv1.SteerRolloutRequest{Id: p.id, Verb: verb, Reason: "by the test"})
-	must(p.hq.t, err)
-}
-
-// until waits until the rollout is as wanted.
-func (p startedRollout) until(what string, want func(*catalogv1.Rollout) error) (r *catalogv1.Rollout) {
-	p.hq.t.Helper()
-	eventually(p.hq.t, what, func() error {
-		ctx, cancel := context.WithCancel(p.hq.t.Context())
-		defer cancel()
-		stream, err := p.hq.admin.Rollouts(ctx, &adminv1.RolloutsRequest{Id: p.id})
-		if err != nil {
-			return err
-		}
-		m, err := stream.Recv()
-		if err != nil {
-			return err
-		}
-		r = m.GetRollouts()[0]
-		return want(r)
-	})
-	return r
-}
-
-// in waits until the rollout is in a phase, with so many waves completed.
-func (p startedRollout) in(phase string, wave uint32) *catalogv1.Rollout {
-	p.hq.t.Helper()
-	return p.until(fmt.Sprintf("wave %d: %s", wave, phase), func(r *catalogv1.Rollout) error {
-		if r.GetPhase() != phase || r.GetWave() != wave {
-			return fmt.Errorf("it is %s in wave %d: %s %v", r.GetPhase(), r.GetWave(), r.GetReason(), r.GetGroups())
-		}
-		return nil
-	})
-}
-
-// group waits until a group is in a phase, for a reason that contains all words.
-func (p startedRollout) group(group, phase string, words ...string) {
-	p.hq.t.Helper()
-	p.until(group+" is "+phase, func(r *catalogv1.Rollout) error {
-		for _, g := range r.GetGroups() {
-			if g.GetGroup() == group && g.GetPhase() == phase {
-				return says(g.GetReason(), words...)
-			}
-		}
-		return fmt.Errorf("the rollout is %s: %s %v", r.GetPhase(), r.GetReason(), r.GetGroups())
-	})
-}
-
-func (p startedRollout) document() view.Rollout {
-	p.hq.t.Helper()
-	doc, err := ask[view.Rollout](p.hq, "rollouts/"+p.id)
-	must(p.hq.t, err)
-	return doc
-}
 
 // TestPromote_ProvinceCutOff: a province and the city below it lose their link in the middle of a wave, after
 // they were released and before they learn about it. According to onOffline, the wave waits for them,
@@ -343,13 +251,6 @@ func testPromoteGates(t *testing.T) {
 		t.Errorf("after it was resumed: %+v", gate)
 	}
 	hq.shows("app/web:no", digest)
-}
-
-func isCode(t testing.TB, what string, err error, want codes.Code) {
-	t.Helper()
-	if status.Code(err) != want {
-		t.Errorf("%s: %v, want %s", what, err, want)
-	}
 }
 
 // TestPromotionIsAskedForAtAnyMember: policies, plans and dry runs work at every member of headquarters, not

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"fmt"
-	"io/fs"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -11,97 +10,11 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/crypto/bcrypt"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/internal/rules/pull"
-	"github.com/fanout-io/fanout/pkg/plan"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// pullStatus returns the status with which the site's registry answers a pull. login is NAME:SECRET, or empty.
-func (s *site) pullStatus(ref, login string) int {
-	repo, tag, _ := strings.Cut(ref, ":")
-	req, err := http.NewRequestWithContext(s.t.Context(), http.MethodHead, "http://"+s.addr(5000)+"/v2/"+repo+"/manifests/"+tag, nil)
-	must(s.t, err)
-	req.Header.Set("Accept", registry.MediaTypeOCIManifest)
-	if name, secret, ok := strings.Cut(login, ":"); ok {
-		req.SetBasicAuth(name, secret)
-	}
-	resp, err := s.http.Do(req)
-	if err != nil {
-		return 0
-	}
-	must(s.t, resp.Body.Close())
-	return resp.StatusCode
-}
-
-// answersPull waits until the site's registry answers a pull with a status.
-func (s *site) answersPull(ref, login string, want int) {
-	s.t.Helper()
-	eventually(s.t, fmt.Sprintf("%s answers %q with %d for %s", s.name, login, want, ref), func() error {
-		if got := s.pullStatus(ref, login); got != want {
-			return fmt.Errorf("it answers %d", got)
-		}
-		return nil
-	})
-}
-
-// deliversClosed waits until an account can pull an image, and checks that nobody else can by then.
-func (s *site) deliversClosed(ref, login string) {
-	s.t.Helper()
-	s.answersPull(ref, login, http.StatusOK)
-	if got := s.pullStatus(ref, ""); got != http.StatusUnauthorized {
-		s.t.Errorf("%s answers a pull of %s without a login with %d", s.name, ref, got)
-	}
-}
-
-// createPullAccount creates an account whose secret is "secret", and returns its hash.
-func (s *site) createPullAccount(name, groups string) []byte {
-	s.t.Helper()
-	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
-	must(s.t, err)
-	_, err = s.admin.ChangePullAccount(s.t.Context(), &adminv1.ChangePullAccountRequest{
-		Verb: pull.Create, Name: name, Groups: []string{groups}, Repositories: []string{"payroll/**", "shop/**", "prod/**"}, Hash: hash})
-	must(s.t, err)
-	return hash
-}
-
-// applyPull applies a Group document with the key pull for all groups below headquarters, and returns the warnings.
-func (s *site) applyPull(value string) string {
-	s.t.Helper()
-	doc, err := plan.ParseGroup("pull.yaml", []byte("apiVersion: fanout/v1\nkind: Group\nmetadata: {name: logins}\n"+
-		"spec: {groups: ['hq/*/**'], pull: "+value+"}"))
-	must(s.t, err)
-	resp, err := s.admin.ApplySettings(s.t.Context(), &adminv1.ApplySettingsRequest{Groups: []*catalogv1.GroupConfig{doc}})
-	must(s.t, err)
-	return strings.Join(resp.GetWarnings(), "\n")
-}
-
-// listsBehind waits until the sites that have not confirmed the accounts are these.
-func (s *site) listsBehind(want ...string) {
-	s.t.Helper()
-	eventually(s.t, fmt.Sprint("the sites that are behind are ", want), func() error {
-		resp, err := s.admin.PullAccounts(s.t.Context(), &adminv1.PullAccountsRequest{})
-		if err == nil && !slices.Equal(resp.GetBehind(), want) {
-			err = fmt.Errorf("they are %v", resp.GetBehind())
-		}
-		return err
-	})
-}
-
-// hasOnDisk reports whether some file of the site has a text.
-func (s *site) hasOnDisk(text []byte) (found bool) {
-	must(s.t, filepath.WalkDir(s.dir, func(path string, _ fs.DirEntry, _ error) error {
-		content, _ := os.ReadFile(path) // a directory has none
-		found = found || strings.Contains(string(content), string(text))
-		return nil
-	}))
-	return found
-}
 
 // TestPullAccounts: one secret works in every city of its region, also while the link is down, and nothing else does.
 func TestPullAccounts(t *testing.T) { inWorld(t, testPullAccounts) }

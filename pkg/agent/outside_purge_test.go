@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -13,36 +12,13 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-func (s *site) purge(ref string) *adminv1.PurgeResponse {
-	s.t.Helper()
-	r, err := s.admin.Purge(s.t.Context(), &adminv1.PurgeRequest{Ref: ref})
-	must(s.t, err)
-	return r
-}
-
-// lacks waits until the site's registry has none of some manifests.
-func (s *site) lacks(repo string, digests ...string) {
-	s.t.Helper()
-	for _, d := range digests {
-		eventually(s.t, s.name+" has removed "+d, func() error { return s.gone(repo + ":" + d) })
-	}
-}
-
-// spooled reports whether the site's spool has a blob, or a part of it.
-func (s *site) spooled(blob []byte) bool {
-	files, err := filepath.Glob(filepath.Join(s.dir, "data/store/spool/*", strings.TrimPrefix(registry.DigestOf(blob), "sha256:")+"*"))
-	must(s.t, err)
-	return len(files) > 0
-}
 
 func purgeIs(state string, words ...string) func(view.Site) error {
 	return func(w view.Site) error {
@@ -51,13 +27,6 @@ func purgeIs(state string, words ...string) func(view.Site) error {
 		}
 		return says(w.Reason, words...)
 	}
-}
-
-// whySays checks the answer of why, and its fix.
-func (s *site) whySays(ref, at string, words ...string) {
-	s.t.Helper()
-	why, err := s.admin.Why(s.t.Context(), &adminv1.WhyRequest{Ref: ref, Site: at})
-	must(s.t, errors.Join(err, says(why.GetAnswer()+" "+why.GetMend(), words...)))
 }
 
 // The city is away during the purge, and the fix is pushed to the same tag before it returns. The province is frozen.

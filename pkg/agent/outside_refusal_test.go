@@ -3,91 +3,20 @@ package agent
 import (
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-const (
-	forbids  = "forbids pulling"
-	oneWave  = `{name: all, groups: ["**"]}`
-	liveRef  = "prod/web:live"
-	otherRef = "prod/api:live"
-)
-
-// withPullRules starts headquarters and a province with a Harbor, and more sites.
-func withPullRules(t *testing.T, more ...spec) (hq, gd *site, all map[string]*site) {
-	hq, gd, all = withHarborBelow(t, "holds: {staged: private}\n", more...)
-	gd.faulty.Turn(func(k *harbortest.Knobs) { k.ArtifactRight = true })
-	return hq, gd, all
-}
-
-// refuses makes a site's Harbor refuse pulls of these digests, and of no others.
-func (s *site) refuses(digests ...string) {
-	s.faulty.SetProject("prod", harbortest.Project{Vulnerable: digests, Metadata: map[string]string{"prevent_vul": "true"}})
-}
-
-// doctorSays waits until one of doctor's checks has a name, a state and some words.
-func (s *site) doctorSays(name, state string, words ...string) {
-	s.t.Helper()
-	eventually(s.t, "doctor checks "+name, func() error {
-		answers, err := s.admin.Doctor(s.t.Context(), &adminv1.DoctorRequest{})
-		must(s.t, err)
-		r, err := answers.Recv()
-		for err == nil && r.GetSite() != s.name {
-			r, err = answers.Recv()
-		}
-		must(s.t, err)
-		for _, c := range r.GetChecks() {
-			if c.GetName() == name && c.GetState() == state {
-				return says(c.String(), words...)
-			}
-		}
-		return fmt.Errorf("its checks are %v", r)
-	})
-}
-
-// differences returns what verify finds at a site, and what it says about the repair.
-func (s *site) differences(req *adminv1.VerifyRequest) (found []string) {
-	s.t.Helper()
-	stream, err := s.admin.Verify(s.t.Context(), req)
-	for m := (&adminv1.VerifyResponse{}); err == nil; m, err = stream.Recv() {
-		if d := m.GetDifference(); d != nil {
-			found = append(found, d.String())
-		}
-	}
-	if !errors.Is(err, io.EOF) {
-		s.t.Fatal(err)
-	}
-	return found
-}
-
-// names waits until a rollout gives a reason for a group.
-func (p startedRollout) names(words ...string) {
-	p.hq.t.Helper()
-	p.until("the rollout says why it waits", func(r *catalogv1.Rollout) error { return says(fmt.Sprint(r.GetGroups()), words...) })
-}
-
-// stays checks that a tag shows a digest after a long time.
-func (s *site) stays(ref, digest string) {
-	s.t.Helper()
-	time.Sleep(3 * time.Minute)
-	if got := s.faulty.Tags()[ref]; got != digest {
-		s.t.Fatalf("%s shows %q, want %q", ref, got, digest)
-	}
-}
 
 // TestRefusal_Push: each command names the refusal of an image, or of one of its platforms, also after a restart. The city
 // gets the image, and the refusal clears by itself.
@@ -271,18 +200,6 @@ func testRefusalScan(t *testing.T) {
 	}
 	gd.refuses()
 	hq.where(liveRef, "gd-a", inState("delivered"))
-}
-
-// scansFor makes a site's Harbor refuse the pulls of prod/web:live for a time, as it does during a scan. Its API shows no
-// running scan, as if that had just ended.
-func (s *site) scansFor(d time.Duration) {
-	end := time.Now().Add(d)
-	s.faulty.AddFault(harbortest.Fault{Status: http.StatusPreconditionFailed, ContentType: "application/json",
-		Body: `{"errors": [{"code": "PROJECTPOLICYVIOLATION", "message": "current image with \"Running\" status of ` +
-			`vulnerability scanning cannot be pulled due to configured policy"}]}`,
-		Match: func(r *http.Request) bool {
-			return r.Method != http.MethodPut && strings.HasPrefix(r.URL.Path, "/v2/prod/web/manifests/") && time.Now().Before(end)
-		}})
 }
 
 // TestRefusal_ScanEnds: a scan that ends between a refusal and the agent's next request is no failure.

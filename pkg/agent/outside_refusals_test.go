@@ -1,8 +1,6 @@
 package agent
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"path"
@@ -15,7 +13,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // errorAnswer is an error response of a registry, with the words that must be reported for it.
@@ -73,40 +70,6 @@ func (s *strikes) again(t *testing.T, d time.Duration) []time.Time {
 		return nil
 	})
 	return at
-}
-
-// pauses fails the test unless a site waits for at least d after each attempt to deliver a ref that was refused with
-// Retry-After. Its log tells attempts apart, each of which has several requests.
-func (s *site) pauses(ref string, d time.Duration) {
-	s.t.Helper()
-	found := false
-	for line := range strings.Lines(s.log.String()) {
-		var x struct {
-			Ref, Error string
-			Retry      time.Duration `json:"retry_in"`
-		}
-		if json.Unmarshal([]byte(line), &x) != nil || x.Ref != ref || x.Retry == 0 || !strings.Contains(x.Error, "retry after") {
-			continue
-		}
-		if found = true; x.Retry < d {
-			s.t.Errorf("asks again after %s, in spite of Retry-After: %s", x.Retry, d)
-		}
-	}
-	if !found {
-		s.t.Errorf("%s has logged no refusal of %s", s.name, ref)
-	}
-}
-
-// failsWith wants a failure whose reason contains all words, and that is tried again.
-func failsWith(words ...string) func(view.Site) error {
-	return func(w view.Site) error {
-		waits := w.State == "failed" && w.NextAttempt != nil
-		again := w.State == "delivering" && w.NextAttempt == nil // the next attempt has begun, and the registry hangs
-		if !waits && !again || w.Attempts == 0 {
-			return errors.New("it has not failed")
-		}
-		return says(w.Reason, words...)
-	}
 }
 
 // TestRefusalsByPlace: the registry of a province refuses each step of a delivery with each error: reads,

@@ -1,40 +1,12 @@
 package agent
 
 import (
-	"context"
-	"fmt"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/view"
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// listsRollouts waits until the rollouts of the site's region are as wanted: each with its version and its groups.
-func (s *site) listsRollouts(want ...string) {
-	s.t.Helper()
-	eventually(s.t, "the rollouts of the region", func() error {
-		ctx, cancel := context.WithCancel(s.t.Context())
-		defer cancel()
-		stream, err := s.admin.Rollouts(ctx, &adminv1.RolloutsRequest{Regional: true, Watch: true})
-		if err != nil {
-			return err
-		}
-		m, err := stream.Recv()
-		if err != nil {
-			return err
-		}
-		var got []string
-		for _, r := range m.GetRegional() {
-			got = append(got, fmt.Sprintf("%s %s %v", r.GetId(), r.GetRefs()[0].GetVersion(), r.GetGroups()))
-		}
-		if !slices.Equal(got, want) {
-			return fmt.Errorf("got %q, want %q", got, want)
-		}
-		return nil
-	})
-}
 
 // TestRegion_RolloutsAndVersions: a province follows two rollouts and a rollback, and names the version at each site.
 func TestRegion_RolloutsAndVersions(t *testing.T) { inWorld(t, testRegionRolloutsAndVersions) }

@@ -1,74 +1,20 @@
 package agent
 
 import (
-	"crypto/ed25519"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/internal/testing/world"
-	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
-	"github.com/fanout-io/fanout/pkg/trust"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // atRest is what a link at rest may carry in a second, without the headers of TCP and IP. These need about 30 of
 // the 58 bytes a second that make 5 MB a day.
 const atRest = 25
-
-// withKeys gives sites certificates, and makes them require signed records.
-func withKeys(t *testing.T, specs ...spec) []spec {
-	dir := t.TempDir()
-	must(t, identity.InitCA(dir, "example.com"))
-	public, root, err := ed25519.GenerateKey(nil)
-	must(t, err)
-	named, key, err := ed25519.GenerateKey(nil)
-	must(t, err)
-	list := &trust.Document{Version: 1, Ends: time.Now().Add(time.Hour), Keys: []ed25519.PublicKey{named}}
-	signed, err := list.Sign(root)
-	must(t, err)
-	file, err := trust.EncodePrivate(key, signed)
-	must(t, errors.Join(err, os.WriteFile(dir+"/signing.key", file, 0o600)))
-	file, err = trust.EncodePublic(public)
-	must(t, errors.Join(err, os.WriteFile(dir+"/root.pub", file, 0o600)))
-	for i, s := range specs {
-		out, role := filepath.Join(dir, s.name), "records: signed"
-		must(t, identity.Issue(dir, identity.ID{Group: s.group, Site: s.name}, identity.IssueOptions{OutDir: out}))
-		if s.group == "hq" {
-			role = "key: " + dir + "/signing.key"
-		}
-		specs[i].extra += fmt.Sprintf("trust: {root: %s/root.pub, %s}\n", dir, role) + fmt.Sprintf(
-			"tls: {cert: %[1]s/tls.crt, key: %[1]s/tls.key, ca: %[1]s/ca.crt, trustDomain: example.com}\n", out)
-	}
-	return specs
-}
-
-// carries waits, and returns how many bytes a second a link has carried meanwhile in both directions.
-func carries(l *world.Link, d time.Duration) float64 {
-	before := l.Forward.Bytes() + l.Back.Bytes()
-	time.Sleep(d)
-	return float64(l.Forward.Bytes()+l.Back.Bytes()-before) / d.Seconds()
-}
-
-// groups returns the groups of the tree as a site knows them, by path.
-func (s *site) groups() map[string]*adminv1.TreeGroup {
-	s.t.Helper()
-	stream, err := s.admin.Tree(s.t.Context(), &adminv1.TreeRequest{})
-	must(s.t, err)
-	tree, err := stream.Recv()
-	must(s.t, err)
-	byPath := map[string]*adminv1.TreeGroup{}
-	for _, g := range tree.GetGroups() {
-		byPath[g.GetGroup()] = g
-	}
-	return byPath
-}
 
 // TestLinkAtRest: the link of a province with cities below it carries almost nothing, with TLS and signed records.
 // The tree still looks current, and the province leaves a root that hangs.

@@ -3,24 +3,13 @@ package agent
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// resubscribe restarts sites with another value of subscribe.
-func resubscribe(to string, sites ...*site) {
-	for _, s := range sites {
-		s.kill()
-		s.settings = regexp.MustCompile(`subscribe: .*`).ReplaceAllLiteralString(s.settings, "subscribe: "+to)
-		s.start()
-	}
-}
 
 // TestSubscriptionThatRemovesALiveReleaseWaits: the earlier setting stays active, also after a restart, until the file
 // is corrected or a person allows the change.

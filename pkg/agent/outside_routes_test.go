@@ -6,33 +6,11 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/store"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// meter returns a function that checks what a link has carried downward from now on: some content, and perhaps a part of
-// it again.
-func meter(t *testing.T, l *world.Link) func(content, again int64) {
-	before := l.Forward.Bytes()
-	return func(content, again int64) {
-		t.Helper()
-		if n := l.Forward.Bytes() - before; n < content || n > content+content/256+again+chatter {
-			t.Errorf("the link has carried %d bytes for %d of content", n, content)
-		}
-	}
-}
-
-func (s *site) fallBackTo(parent *site) {
-	s.restartWith("parents: [", fmt.Sprintf("fallbackParents: [%q], parents: [", parent.addr(7401)))
-}
-
-func (s *site) attachedTo(parent string) {
-	s.t.Helper()
-	until(s.t, s.name+" is attached to "+parent, func() bool { return s.agent.Node.Roster().Parent == parent })
-}
 
 // A whole province is down. Its city attaches to headquarters, gets what is pushed, and returns to the province when that is
 // back. The city's records are not sent again, and no content is transferred twice, whatever its route.
@@ -127,16 +105,6 @@ func testFallbackScope(t *testing.T) {
 	if found := district.differences(&adminv1.VerifyRequest{Site: district.name}); found != nil {
 		t.Error(found)
 	}
-}
-
-// carrierOf waits until the site reports a carrier of a group other than a given one, and returns its name.
-func (s *site) carrierOf(group, but string) (name string) {
-	s.t.Helper()
-	until(s.t, group+" has a carrier that is not "+but, func() bool {
-		name = s.groups()[group].GetCarrier()
-		return name != "" && name != but
-	})
-	return name
 }
 
 // In a province of three, the root's registry fails, then the carrier's agent in the middle of a blob, and then its

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"testing"
@@ -12,88 +11,12 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
-
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/proto/fanout/seed/v1"
 )
-
-// seedDisk has blobs by their digests.
-type seedDisk map[string][]byte
-
-// receiveAll returns the messages of a stream.
-func receiveAll[T any](stream interface{ Recv() (*T, error) }, err error) (all []*T, _ error) {
-	for err == nil {
-		var m *T
-		if m, err = stream.Recv(); err == nil {
-			all = append(all, m)
-		}
-	}
-	if errors.Is(err, io.EOF) {
-		return all, nil
-	}
-	return all, err
-}
-
-func (s *site) listSeed(group string) ([]*seedv1.ListSeedResponse, error) {
-	return receiveAll[seedv1.ListSeedResponse](seedv1.NewSeedServiceClient(s.conn).ListSeed(s.t.Context(), &seedv1.ListSeedRequest{Group: group}))
-}
-
-// exportSeed returns the blobs that a group lacks, and the refs of their images in the order of the list.
-func (s *site) exportSeed(group string) (disk seedDisk, refs []string) {
-	s.t.Helper()
-	images, err := s.listSeed(group)
-	must(s.t, err)
-	disk = seedDisk{}
-	for _, image := range images {
-		refs = append(refs, image.GetRef()+image.GetProblem())
-		for _, b := range image.GetBlobs() {
-			parts, err := receiveAll[seedv1.ReadSeedResponse](seedv1.NewSeedServiceClient(s.conn).ReadSeed(s.t.Context(),
-				&seedv1.ReadSeedRequest{Ref: image.GetRef(), Digest: b.GetDigest()}))
-			must(s.t, err)
-			for _, part := range parts {
-				disk[b.GetDigest()] = append(disk[b.GetDigest()], part.GetData()...)
-			}
-		}
-	}
-	return disk, refs
-}
-
-// importSeed imports a disk, and returns the digests by their results.
-func (s *site) importSeed(disk seedDisk) map[seedv1.ImportSeedResponse_Kind][]string {
-	s.t.Helper()
-	stream, err := seedv1.NewSeedServiceClient(s.conn).ImportSeed(s.t.Context())
-	must(s.t, err)
-	results := map[seedv1.ImportSeedResponse_Kind][]string{}
-	for {
-		m, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return results
-		}
-		must(s.t, err)
-		switch content, has := disk[m.GetBlob().GetDigest()]; {
-		case m.GetKind() != seedv1.ImportSeedResponse_KIND_READ:
-			results[m.GetKind()] = append(results[m.GetKind()], m.GetBlob().GetDigest())
-		case has:
-			must(s.t, stream.Send(&seedv1.ImportSeedRequest{Data: content[m.GetOffset():][:m.GetLength()]}))
-		default:
-			must(s.t, stream.Send(&seedv1.ImportSeedRequest{Absent: true}))
-		}
-	}
-}
-
-// stopLink gives a group a budget of zero, as soon as headquarters can.
-func (s *site) stopLink(groups ...string) {
-	s.t.Helper()
-	eventually(s.t, "the budget is set", func() error {
-		_, err := s.admin.SetBudgets(s.t.Context(), &adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{
-			{Name: "seed", Groups: groups, Link: []*catalogv1.RatePeriod{{Days: 0x7f, To: 1440}}}}})
-		return err
-	})
-	time.Sleep(5 * time.Second)
-}
 
 // TestSeed: two disks fill a province and its city, while their deliveries wait for a link that is stopped. Then the link
 // carries only the blob that was damaged.

@@ -3,7 +3,6 @@ package agent
 import (
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -13,66 +12,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/internal/settings"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 func settingDoc(kind, name, spec string) string {
 	return fmt.Sprintf("---\napiVersion: fanout/v1\nkind: %s\nmetadata: {name: %s}\nspec: %s\n", kind, name, spec)
-}
-
-// applyRequest returns the request of `fanoutctl apply` for a file and some flags.
-func applyRequest(t testing.TB, file string, flags ...string) *adminv1.ApplySettingsRequest {
-	t.Helper()
-	var r settings.Reader
-	must(t, r.Add("f.yaml", []byte(file)))
-	req := r.Request()
-	req.DryRun = slices.Contains(flags, "--dry-run")
-	req.Prune, req.PruneAll = slices.Contains(flags, "--prune"), slices.Contains(flags, "--prune-all")
-	return req
-}
-
-// applyFile returns what `fanoutctl apply` prints.
-func (s *site) applyFile(file string, flags ...string) string {
-	s.t.Helper()
-	req := applyRequest(s.t, file, flags...)
-	resp, err := s.admin.ApplySettings(s.t.Context(), req)
-	must(s.t, err)
-	return strings.Join(append(resp.GetWarnings(), view.AppliedOf(resp, req.GetDryRun()).Text(view.Style{})), "\n")
-}
-
-// storedSettings returns the settings of headquarters, as `fanoutctl get` reads them.
-func (s *site) storedSettings() settings.Settings {
-	s.t.Helper()
-	time.Sleep(time.Second) // a member answers some of these from its own copy
-	ctx := s.t.Context()
-	budgets, err1 := s.admin.Budgets(ctx, &adminv1.BudgetsRequest{})
-	policies, err2 := s.admin.Policies(ctx, &adminv1.PoliciesRequest{})
-	plans, err3 := s.admin.Plans(ctx, &adminv1.PlansRequest{})
-	groups, err4 := s.admin.GroupConfigs(ctx, &adminv1.GroupConfigsRequest{})
-	roles, err5 := s.admin.Access(ctx, &adminv1.AccessRequest{})
-	must(s.t, errors.Join(err1, err2, err3, err4, err5))
-	return settings.Settings{
-		Budgets: budgets.GetBudgets(), Policies: policies.GetPolicies(), Plans: settings.StoredPlans(plans.GetPlans()),
-		Groups: groups.GetConfigs().GetConfigs(), RemovalsAllowed: groups.GetConfigs().GetAllowRemovals(), Access: roles.GetAccess(),
-	}
-}
-
-// auditMessages returns the actions and messages of the audit log.
-func (s *site) auditMessages() (text string) {
-	s.t.Helper()
-	stream, err := s.admin.Calls(s.t.Context(), &adminv1.CallsRequest{})
-	must(s.t, err)
-	for {
-		c, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return text
-		}
-		must(s.t, err)
-		text += c.GetAction() + " " + c.GetMessage() + "\n"
-	}
 }
 
 // TestApply_OlderCommit: a removed protection is in the dry run, the output and the audit log, whichever member is asked.

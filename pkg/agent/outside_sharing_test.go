@@ -2,22 +2,16 @@ package agent
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -25,22 +19,8 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// oneHarbor is a group of three members beside one Harbor. None has registry.shared.
-type oneHarbor struct {
-	*world.Registry
-	members []*site
-	all     map[string]*site
-}
-
-func newHarbor(t *testing.T, name string) *world.Registry {
-	h := networkOf(t).addHostAt(name, "registries").Registry(harbortest.Config{
-		Knobs: harbortest.Knobs{ArtifactRight: true, DeleteRight: true},
-	})
-	h.SetProject("app", harbortest.Project{})
-	return h
-}
 
 // besideOneHarbor starts the members a, b and c of a group, and other sites.
 func besideOneHarbor(t *testing.T, group string, others ...spec) *oneHarbor {
@@ -52,70 +32,6 @@ func besideOneHarbor(t *testing.T, group string, others ...spec) *oneHarbor {
 		s.ready()
 	}
 	return g
-}
-
-func layBesideOneHarbor(t *testing.T, group string, others ...spec) *oneHarbor {
-	g := &oneHarbor{Registry: newHarbor(t, "harbor")}
-	password := filepath.Join(t.TempDir(), "password")
-	must(t, os.WriteFile(password, []byte(g.Password()), 0o600))
-	keys := fmt.Sprintf("registry: {type: harbor, url: %q, username: %q, passwordFile: %q}\n", g.URL, g.Username(), password)
-	names := []string{"a", "b", "c"}
-	for _, name := range names {
-		others = append(others, spec{name: name, group: group, extra: keys})
-	}
-	g.all = lay(t, others...)
-	hooks := harbortest.HookPolicy{Enabled: true, EventTypes: []string{"PUSH_ARTIFACT"}}
-	for _, name := range names {
-		s := g.all[name]
-		s.registry = g.Client()
-		g.members = append(g.members, s)
-		hooks.Targets = append(hooks.Targets, harbortest.HookTarget{Address: "http://" + s.addr(7402) + "/hooks/harbor"})
-	}
-	g.SetWebhooks("app", hooks)
-	return g
-}
-
-// describesSharing waits until the site describes a member as sharing its registry with some others.
-func (s *site) describesSharing(member string, with ...string) {
-	s.t.Helper()
-	eventually(s.t, "describe "+member, func() error {
-		resp, err := s.admin.Describe(s.t.Context(), &adminv1.DescribeRequest{Name: "site/" + member})
-		if err != nil {
-			return err
-		}
-		if got := resp.GetGroup().GetMembers()[0].GetSharesRegistryWith(); !slices.Equal(got, with) {
-			return fmt.Errorf("it shares with %v, want %v", got, with)
-		}
-		return nil
-	})
-}
-
-// publishesCopies publishes a ref, and checks how many copies are counted.
-func (s *site) publishesCopies(ref string, want uint32) {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
-	defer cancel()
-	stream, err := s.admin.Publish(ctx, &adminv1.PublishRequest{Ref: ref})
-	must(s.t, err)
-	var last *adminv1.PublishResponse
-	for m, err := stream.Recv(); !errors.Is(err, io.EOF); m, err = stream.Recv() {
-		must(s.t, err)
-		last = m
-	}
-	if last.GetCopies() != want {
-		s.t.Errorf("%s counts %d copies of %s, want %d", s.name, last.GetCopies(), ref, want)
-	}
-}
-
-// uploads counts the blobs that agents have put into the repositories with a prefix.
-func (g *oneHarbor) uploads(prefix string) (n int) {
-	for _, r := range g.Requests() {
-		isUpload := r.Method == http.MethodPut && strings.Contains(r.Path, "/blobs/uploads/")
-		if isUpload && strings.HasPrefix(r.Path, "/v2/"+prefix) && r.UserAgent != "docker" {
-			n++
-		}
-	}
-	return n
 }
 
 // Pipelines push one image after another to a Harbor that answers its agents slowly. No agent writes their tags.
@@ -293,20 +209,6 @@ func testOneHarborCopyIsNotShared(t *testing.T) {
 	a.describesSharing("a", "b", "c")
 	a.quiet(ref, newer)
 	a.hasNoConflicts()
-}
-
-// putProxyBefore restarts a member with an address of its own for the Harbor. The result says where that address leads.
-func (g *oneHarbor) putProxyBefore(c *site) *atomic.Pointer[world.Registry] {
-	t := c.t
-	var behind atomic.Pointer[world.Registry]
-	behind.Store(g.Registry)
-	l, err := c.host.Env().Listen("tcp", c.addr(5000))
-	must(t, err)
-	proxy := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { behind.Load().ServeHTTP(w, r) })}
-	go func() { _ = proxy.Serve(l) }()
-	t.Cleanup(func() { _ = proxy.Close() })
-	c.restartWith(g.URL, "http://"+c.addr(5000))
-	return &behind
 }
 
 // Only one member can't use the Harbor. It passes a publish on, and neither that nor a rollout waits for it.

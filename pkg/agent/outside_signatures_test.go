@@ -7,13 +7,12 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // signedIndex is an index with one platform. Both have a signature with a tag, and the index has a referrer.
@@ -153,12 +152,6 @@ func TestSignatures_Repair(t *testing.T) {
 			gd.faulty.RemoveManifest(heldRepo, img.Manifest.Digest)
 		}, gd)
 	})
-}
-
-// rejects makes a site's registry reject the put of a tag.
-func (s *site) rejects(tag string) {
-	s.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodPut, "/manifests/"+tag),
-		Status: http.StatusBadRequest, Code: "MANIFEST_INVALID", Message: "manifest invalid: unknown media type"})
 }
 
 // A push does not wait for a signature that the site never had. But it does not count as delivered without it.

@@ -1,58 +1,17 @@
 package agent
 
 import (
-	"context"
 	"fmt"
-	"io"
 	"os"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
-
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// pull reads an image by its tag, as a node does.
-func (s *site) pull(ctx context.Context, repo, tag string) error {
-	m, err := s.registry.Manifest(ctx, repo, tag)
-	if err != nil {
-		return err
-	}
-	parsed, err := registry.ParseManifest(m)
-	for _, b := range parsed.Blobs {
-		body, err := s.registry.OpenBlob(ctx, repo, b.GetDigest(), 0, -1)
-		if err != nil {
-			return err
-		}
-		content, _ := io.ReadAll(body)
-		body.Close()
-		if registry.DigestOf(content) != b.GetDigest() {
-			return fmt.Errorf("blob %s is damaged", b.GetDigest())
-		}
-	}
-	return err
-}
-
-// A day of the test lasts two minutes, and holds last a week of such days. No regular garbage collection runs.
-const shortDay, shortNight = time.Minute, time.Minute
-
-// shutByDay gives a group a link that is open only at night, and waits for the first morning.
-func (s *site) shutByDay(group string, days int) {
-	first := time.Now().UTC().Truncate(time.Minute).Add(time.Minute)
-	var periods []string
-	for day := range days {
-		morning := first.Add(time.Duration(day) * (shortDay + shortNight))
-		periods = append(periods, fmt.Sprintf("{from: %q, to: %q, rate: 0}", morning.Format("15:04"), morning.Add(shortDay).Format("15:04")))
-	}
-	s.applyBudget(fmt.Sprintf("{groups: [%s], timezone: UTC, link: [%s]}", group, strings.Join(periods, ", ")))
-	time.Sleep(time.Until(first))
-}
 
 // dailyBuild is one of the builds of a day.
 type dailyBuild struct{ day, number int }

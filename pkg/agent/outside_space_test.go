@@ -13,42 +13,12 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
-
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/seed/v1"
 )
-
-// Three releases fit on the small disk beside its reserve, and four don't.
-const smallDiskSize, releaseSize = 20 * mib, 5 * mib
-
-// startSmallCity starts headquarters, and a site "c" with a small disk that must keep its reserve.
-func startSmallCity(t *testing.T, extra string, more ...spec) (hq, city *site, d *smallDisk) {
-	d = &smallDisk{size: smallDiskSize}
-	sites := start(t, append(more, spec{name: "hq-a", group: "hq"}, spec{name: "c", group: "hq/c", extra: extra, edit: d.mount})...)
-	t.Cleanup(func() { d.keptReserve(t) })
-	return sites["hq-a"], sites["c"], d
-}
-
-// deliverReleases pushes a new release to each ref, and waits until all sites have it.
-func (s *site) deliverReleases(refs ...string) (images []registrytest.Image) {
-	s.t.Helper()
-	for _, ref := range refs {
-		img := image(releaseSize, 1)
-		s.quiet(ref, s.push(ref, img))
-		images = append(images, img)
-		time.Sleep(time.Minute)
-	}
-	return images
-}
-
-// doesNotFit waits until the site says that "c" lacks space for a ref. lacks is the beginning of the figure.
-func (s *site) doesNotFit(ref, lacks string) {
-	s.t.Helper()
-	s.where(ref, "c", inState("failed", "is full, and the image needs "+lacks))
-}
 
 // No remedy needs a person at the site, or the day between two collections.
 func TestSpace_HeadquartersFreesACity(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // TestSettingsThatSelectNothing: they are accepted, and named when they are applied and by doctor.
@@ -38,24 +38,6 @@ func TestSettingsThatSelectNothing(t *testing.T) {
 		must(t, hq.warnsOf(want...))
 		sites["hn"].shows("app/web:2", hq.push("app/web:2", image(100, 1)))
 	})
-}
-
-// warnsOf returns an error unless doctor names just these likely mistakes.
-func (s *site) warnsOf(want ...string) error {
-	answers, err := s.admin.Doctor(s.t.Context(), &adminv1.DoctorRequest{})
-	must(s.t, err)
-	r, err := answers.Recv()
-	must(s.t, err)
-	var warned []string
-	for _, c := range r.GetChecks() {
-		if c.GetName() == "likely mistakes" && c.GetState() == "warn" {
-			warned = append(warned, c.GetDetail())
-		}
-	}
-	if len(warned) != len(want) {
-		return fmt.Errorf("doctor warns of %q", warned)
-	}
-	return says(strings.Join(warned, "\n"), want...)
 }
 
 // TestBudgetsWithoutALink: headquarters has no link to a parent, and a city has none to children.

@@ -1,19 +1,11 @@
 package agent
 
 import (
-	"fmt"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/fanout-io/fanout/pkg/registry"
 )
-
-// holdsNothing waits until a site's fake registry has no private hold.
-func (s *site) holdsNothing() {
-	s.t.Helper()
-	until(s.t, "the holds have ended", func() bool { return !strings.Contains(fmt.Sprint(s.faulty.Tags()), registry.HeldRepository) })
-}
 
 // Garbage collection does not take an image whose tag waits for an older one.
 func TestWaitingTagIsHeld(t *testing.T) {

@@ -19,26 +19,6 @@ import (
 	"time"
 )
 
-// receipt returns when sites first showed a digest, as the rollout has recorded it.
-func (p startedRollout) receipt(state, digest string, sites ...string) map[string]time.Time {
-	p.hq.t.Helper()
-	at := map[string]time.Time{}
-	eventually(p.hq.t, "the receipt of "+p.id, func() error {
-		doc := p.document()
-		for _, x := range doc.Sites {
-			if slices.Contains(sites, x.Site) && x.State == state && x.Digest == digest && x.Want == digest &&
-				x.Time != nil && !x.Time.Before(*doc.Started) && !x.Time.After(time.Now()) {
-				at[x.Site] = *x.Time
-			}
-		}
-		if len(at) != len(sites) {
-			return fmt.Errorf("it has %+v, want %v as %s %s", doc.Sites, sites, state, digest)
-		}
-		return nil
-	})
-	return at
-}
-
 // receiveSteps serves an address for notifications that refuses every third one. It returns the configuration for it, and
 // the IDs of the steps by their time and text.
 func receiveSteps(t *testing.T) (extra string, steps *sync.Map) {

@@ -11,22 +11,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 
-// sum returns the sum of a counter or gauge over the series whose first label has a value, or over all series
-// if value is empty.
-func (l *live) sum(name, value string) (sum int64) {
-	l.t.Helper()
-	families, err := l.Metrics.Gather()
-	must(l.t, err)
-	for _, f := range families {
-		for _, m := range f.GetMetric() {
-			if f.GetName() == name && (value == "" || m.GetLabel()[0].GetValue() == value) {
-				sum += int64(m.GetCounter().GetValue() + m.GetGauge().GetValue())
-			}
-		}
-	}
-	return sum
-}
-
 // TestPassing_LayerLargerThanSpools: a layer of three times the size of the spools reaches every site. It
 // crosses each link once.
 func TestPassing_LayerLargerThanSpools(t *testing.T) { inWorld(t, testPassingLayerLargerThanSpools) }

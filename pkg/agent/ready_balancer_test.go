@@ -7,90 +7,10 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-const balancerReady = "/readyz?for=balancer"
-
-// startBalancedMasters starts two Harbors, a witness and more sites. hq-a leads, and both masters are offered.
-func startBalancedMasters(t *testing.T, more ...spec) (a, b *site, all map[string]*site) {
-	all = start(t, append([]spec{
-		{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true},
-		{name: "hq-b", group: "hq", fake: true, harbor: true, webhooks: true},
-		{name: "hq-w", group: "hq", extra: witness},
-	}, more...)...)
-	a, b = all["hq-a"], all["hq-b"]
-	for _, project := range []string{"app", "prod", "city", "other"} {
-		a.faulty.SetProject(project, harbortest.Project{})
-	}
-	a.lead()
-	for _, sp := range more {
-		if sp.extra != witness {
-			a.treeSays(sp.name, "synced")
-		}
-	}
-	b.shows("app/web:live", a.push("app/web:live", image(1<<10, 1)))
-	a.waitOffered()
-	b.waitOffered()
-	a.staysOffered(5 * time.Second)
-	return a, b, all
-}
-
-func (s *site) waitOffered() {
-	s.t.Helper()
-	within(s.t, 10*time.Minute, s.name+" is offered", func() error { _, err := s.get(balancerReady); return err })
-}
-
-func (s *site) waitWithdrawn(limit time.Duration, words ...string) {
-	s.t.Helper()
-	within(s.t, limit, s.name+" is withdrawn", func() error {
-		body, err := s.get(balancerReady)
-		if err == nil {
-			return errors.New("it is offered")
-		}
-		return says(body, words...)
-	})
-}
-
-func (s *site) staysOffered(d time.Duration) {
-	s.t.Helper()
-	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(250 * time.Millisecond) {
-		_, err := s.get(balancerReady)
-		must(s.t, err)
-	}
-}
-
-func (s *site) setReadOnly(on bool) { s.faulty.Turn(func(k *harbortest.Knobs) { k.ReadOnly = on }) }
-
-// masterOutages are the ways in which a master can be away. Each returns the function that ends it.
-var masterOutages = map[string]func(s *site, others ...*site) (end func()){
-	"machine": func(s *site, _ ...*site) func() {
-		s.kill()
-		s.faulty.Stop()
-		return func() { s.faulty.Start(); s.start() }
-	},
-	"registry": func(s *site, _ ...*site) func() {
-		s.faulty.Stop()
-		return s.faulty.Start
-	},
-	"read-only": func(s *site, _ ...*site) func() {
-		s.setReadOnly(true)
-		return func() { s.setReadOnly(false) }
-	},
-	"network": func(s *site, others ...*site) func() {
-		for _, other := range others {
-			s.linkTo(other).Silence()
-		}
-		return func() {
-			for _, other := range others {
-				s.linkTo(other).Heal()
-			}
-		}
-	},
-}
 
 // TestBalancer_ReturningMaster: a master is withdrawn before commands skip it, and offered when it has what it missed.
 func TestBalancer_ReturningMaster(t *testing.T) {

@@ -6,25 +6,8 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-const registryReady = "/readyz?for=registry"
-
-func (s *site) offersRegistry() {
-	s.t.Helper()
-	within(s.t, 10*time.Minute, s.name+" offers its registry", func() error { _, err := s.get(registryReady); return err })
-}
-
-// hidesRegistry checks that a site does not offer its registry for a time.
-func (s *site) hidesRegistry(long time.Duration) {
-	s.t.Helper()
-	for end := time.Now().Add(long); time.Now().Before(end); time.Sleep(time.Second) {
-		if _, err := s.get(registryReady); err == nil {
-			s.t.Fatalf("%s offers its registry", s.name)
-		}
-	}
-}
 
 func startCityOfThree(t *testing.T) (hq, a, b, c *site) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "sz-a", group: "hq/sz", supervised: true},

@@ -8,25 +8,15 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/report"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
 	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-func checkNamed(list []*adminv1.Check, name string) *adminv1.Check {
-	for _, c := range list {
-		if c.GetName() == name {
-			return c
-		}
-	}
-	return nil
-}
 
 // TestPreflight_AsksTheSites: a preflight asks every site of a rollout, also in groups further below,
 // whether its registry responds and has free space. Earlier reports don't count, since the registry may

@@ -6,44 +6,10 @@ import (
 	"strings"
 	"testing"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// refer puts a referrer of a manifest into this site's registry, and lists it in the fallback tag.
-func (l *live) refer(repo string, subject *catalogv1.Descriptor, layers ...layer) string {
-	l.t.Helper()
-	d := l.putArtifact(repo, "", map[string]any{"subject": map[string]any{
-		"mediaType": subject.GetMediaType(), "digest": subject.GetDigest(), "size": subject.GetSize(),
-	}}, layers...)
-	return d.GetDigest()
-}
-
-// lists waits until a site lists referrers of a manifest.
-func (l *live) lists(repo, subject string, referrers ...string) {
-	l.t.Helper()
-	eventually(l.t, l.Config.Group+" lists the referrers of "+subject, func() error {
-		list, err := l.Registry.Referrers(l.t.Context(), repo, subject)
-		if err != nil {
-			return err
-		}
-		has := map[string]bool{}
-		for _, d := range list {
-			has[d.GetDigest()] = true
-		}
-		for _, d := range referrers {
-			if !has[d] {
-				return fmt.Errorf("it lists %v, without %s", list, d)
-			}
-			if err := l.whole(repo, d); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
 
 // TestBadReferrer: a signature that can't be carried keeps neither the image nor good signatures away, whether it was
 // made before or after the image was published, and is reported as one that is not published.

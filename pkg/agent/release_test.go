@@ -2,85 +2,23 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/google/go-containerregistry/pkg/name"
-	v1 "github.com/google/go-containerregistry/pkg/v1"
-	"github.com/google/go-containerregistry/pkg/v1/mutate"
-	"github.com/google/go-containerregistry/pkg/v1/random"
-	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/internal/auth/login"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// built pushes an image that names its version and when it was built.
-func (l *live) built(ref, version string, created time.Time) string {
-	l.t.Helper()
-	tick(l.t)
-	img, err := random.Image(1024, 1)
-	if err == nil {
-		img, err = mutate.Config(img, v1.Config{Labels: map[string]string{"org.opencontainers.image.version": version}})
-	}
-	if err == nil {
-		img, err = mutate.CreatedAt(img, v1.Time{Time: created})
-	}
-	must(l.t, err)
-	to, err := name.ParseReference(l.reg+"/"+ref, name.Insecure)
-	if err == nil {
-		err = remote.Write(to, img, via(l.t))
-	}
-	digest, digestErr := img.Digest()
-	must(l.t, errors.Join(err, digestErr))
-	eventually(l.t, ref+" is published", func() error {
-		if rec, _ := l.Node.Catalog().Get(at(ref)); catalog.ShownBy(rec, l.Config.Group) != digest.String() {
-			return fmt.Errorf("the catalog has %v", rec)
-		}
-		return nil
-	})
-	return digest.String()
-}
-
-// releasing is a headquarters with a plan whose rollouts wait for an approval.
-type releasing struct {
-	*live
-	s *admin.Server
-}
-
-func newReleasing(t *testing.T) *releasing {
-	hq := runTree(t, nil, "hq")["hq"]
-	r := &releasing{hq, hq.admin}
-	plan := "apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: held}\nspec:\n  waves:\n  - {name: all, groups: [hq], gates: {before: [approval: {}]}}\n"
-	stored, err := r.s.SetPlan(t.Context(), &adminv1.SetPlanRequest{File: []byte(plan)})
-	if err != nil || len(stored.GetPlans()) != 1 || len(stored.GetWarnings()) > 0 {
-		t.Fatalf("%v, %v", stored, err)
-	}
-	return r
-}
-
-// apply applies a release file with one pattern. sum stands for its content.
-func (r *releasing) apply(version, sum string, change func(*adminv1.StartRolloutRequest)) (*adminv1.StartRolloutResponse, error) {
-	req := &adminv1.StartRolloutRequest{Refs: []string{"app/*:" + version}, StoredPlan: "held", Release: &catalogv1.ReleaseFile{
-		Name: "shop", Version: version, Sha256: strings.Repeat(sum, 64)}}
-	if change != nil {
-		change(req)
-	}
-	return r.s.StartRollout(r.t.Context(), req)
-}
 
 // TestRelease: a release file starts a rollout once. Another file of the same product is a new release, which replaces
 // a running one only when asked, also if they have no ref in common. An old file does not come back by itself.
@@ -285,17 +223,6 @@ func testReleaseBackToTheOldFile(t *testing.T) {
 			t.Errorf("2.4.%d after 2.4.3: %v", i, err)
 		}
 	}
-}
-
-// ends waits until a rollout has ended.
-func (r *releasing) ends(id, phase string) {
-	r.t.Helper()
-	eventually(r.t, "the rollout is "+phase, func() error {
-		if x := r.Node.Catalog().Rollout(id); x.GetPhase() != phase {
-			return fmt.Errorf("%v", x)
-		}
-		return nil
-	})
 }
 
 // TestRelease_OfOthers: a publisher can't end the rollout of images that they may not publish: neither with a release

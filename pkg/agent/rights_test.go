@@ -3,69 +3,20 @@ package agent
 import (
 	"context"
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/internal/auth/login"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/admin"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/identity"
 	enroll "github.com/fanout-io/fanout/pkg/join"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// user returns a client of an agent with a new certificate of a user.
-func (f *issuing) user(name string, s *joined) adminv1.AdminServiceClient {
-	f.t.Helper()
-	return adminv1.NewAdminServiceClient(f.connOf(name, s))
-}
-
-// connOf returns a connection to an agent with a new certificate of a user.
-func (f *issuing) connOf(name string, s *joined) grpc.ClientConnInterface {
-	f.t.Helper()
-	dir := f.t.TempDir()
-	must(f.t, identity.Issue(f.ca, identity.ID{User: name}, identity.IssueOptions{OutDir: dir}))
-	src, err := identity.Load(identity.Files{Cert: filepath.Join(dir, identity.CertFile),
-		Key: filepath.Join(dir, identity.KeyFile), CA: filepath.Join(dir, identity.CACertFile)}, nil)
-	must(f.t, err)
-	return dialGRPC(f.t, s.Config.Fabric.Listen, src.ClientTLS(nil))
-}
-
-// tokenOf is token for a user.
-func (f *issuing) tokenOf(c adminv1.AdminServiceClient, group, site string) *enroll.Enrollment {
-	f.t.Helper()
-	token := enroll.NewToken()
-	var r *adminv1.CreateTokenResponse
-	eventually(f.t, "a token for "+site, func() (err error) {
-		r, err = c.CreateToken(f.t.Context(), &adminv1.CreateTokenRequest{Group: group, Site: site, Key: token.Key()})
-		return err
-	})
-	return &enroll.Enrollment{Token: token, Authorities: r.GetAuthorities(), Addresses: r.GetAddresses(),
-		Dial: dialer(f.t), Site: enroll.Site{Dir: filepath.Join(f.t.TempDir(), "etc"),
-			DataDir: f.t.TempDir(), Group: group, Name: site, Host: newHost(f.t), Registry: config.Registry{Type: "none"}}}
-}
-
-func setRoles(t *testing.T, s *admin.Server, bindings ...*catalogv1.AccessBinding) {
-	t.Helper()
-	eventually(t, "the roles apply", func() error {
-		_, err := s.SetAccess(t.Context(), &adminv1.SetAccessRequest{Access: &catalogv1.Access{Bindings: bindings}})
-		return err
-	})
-}
-
-func role(name, user string, groups ...string) *catalogv1.AccessBinding {
-	return &catalogv1.AccessBinding{Role: name, Users: []string{user}, Groups: groups}
-}
 
 // TestRevoke_GrantsOnly: nobody takes over a table without bindings by revoking a site.
 func TestRevoke_GrantsOnly(t *testing.T) { inWorld(t, testRevokeGrantsOnly) }

@@ -4,49 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"testing"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
-	"github.com/fanout-io/fanout/pkg/agent/internal/rollout/promotion"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// changed returns the requests of fanout since the last call that change something.
-func changed(h *harbortest.Harbor) (out []string) {
-	for _, r := range h.Requests() {
-		if r.UserAgent == registry.HarborUserAgent && r.Method != http.MethodGet && r.Method != http.MethodHead {
-			out = append(out, r.String())
-		}
-	}
-	return out
-}
-
-// preflight returns what a promotion of a tag within its repository says of the shadow mode before it starts.
-func (l *live) preflight(ref string) string {
-	l.t.Helper()
-	rec, _ := l.Node.Catalog().Get(at(ref))
-	resp := &adminv1.StartRolloutResponse{Rollout: promotion.Planned(l.Node.Catalog(), &catalogv1.Rollout{
-		Plan: &catalogv1.Plan{Waves: []*catalogv1.Wave{{Name: "one", Groups: []string{"hq", "hq/gd"}}}},
-		Items: []*catalogv1.RolloutItem{{Repository: at(ref).Repository, Tag: at(ref).Tag, SourceRepository: at(ref).Repository,
-			SourceTag: at(ref).Tag, Target: rec.GetTarget()}},
-	}, "ann")}
-	l.admin.Planner.Preview(l.t.Context(), resp, "ann")
-	var said []string
-	for _, p := range resp.GetPreflight() {
-		if c := checkNamed(p.GetChecks(), "shadow mode"); c != nil {
-			said = append(said, p.GetSite()+": "+c.GetDetail())
-		}
-	}
-	return strings.Join(append(said, resp.GetWarnings()...), "; ")
-}
 
 // TestShadow: beside a replication rule, fanout reports what the rule does not deliver, and changes no registry. It
 // delivers what it takes over, and stops when that is given back.

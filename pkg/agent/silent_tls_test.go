@@ -1,12 +1,8 @@
 package agent
 
 import (
-	"errors"
 	"fmt"
-	"io"
-	"net"
 	"testing"
-	"time"
 )
 
 // TestSilentClients_AreDisconnected: each listener closes a connection whose client sends nothing, sends no
@@ -30,15 +26,5 @@ func testSilentClientsAreDisconnected(t *testing.T) {
 		if conn, err := dialTLS(t, addr, "h2"); err == nil { // otherwise it was refused at once
 			expectEnd(t, name+" without a certificate", conn)
 		}
-	}
-}
-
-// expectEnd reads until the other side closes the connection.
-func expectEnd(t *testing.T, what string, conn net.Conn) {
-	t.Helper()
-	must(t, conn.SetReadDeadline(time.Now().Add(time.Minute)))
-	_, err := io.Copy(io.Discard, conn)
-	if e := net.Error(nil); errors.As(err, &e) && e.Timeout() {
-		t.Errorf("%s: the connection is still open", what)
 	}
 }

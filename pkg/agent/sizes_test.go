@@ -2,76 +2,13 @@ package agent
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/google/go-containerregistry/pkg/name"
-	"github.com/google/go-containerregistry/pkg/v1/remote"
-	"github.com/google/go-containerregistry/pkg/v1/static"
-	"github.com/google/go-containerregistry/pkg/v1/types"
-	"google.golang.org/protobuf/types/known/timestamppb"
-
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/pkg/registry"
 )
-
-// layer is content that a manifest names with some size.
-type layer struct {
-	content []byte
-	size    int
-}
-
-func right(content []byte) layer { return layer{content, len(content)} }
-
-// putArtifact pushes layers and a manifest with them to this site's registry, and returns its descriptor.
-// more is added to the manifest's fields.
-func (l *live) putArtifact(repo, tag string, more map[string]any, layers ...layer) *catalogv1.Descriptor {
-	l.t.Helper()
-	r, err := name.NewRepository(l.reg+"/"+repo, name.Insecure)
-	must(l.t, err)
-	desc := func(x layer) map[string]any {
-		must(l.t, remote.WriteLayer(r, static.NewLayer(x.content, "text/plain"), via(l.t)))
-		return map[string]any{"mediaType": "text/plain", "digest": registry.DigestOf(x.content), "size": x.size}
-	}
-	m := map[string]any{
-		"schemaVersion": 2, "mediaType": registry.MediaTypeOCIManifest, "artifactType": "text/example",
-		"config": desc(right([]byte("{}"))),
-	}
-	list := []any{}
-	for _, x := range layers {
-		list = append(list, desc(x))
-	}
-	m["layers"] = list
-	for k, v := range more {
-		m[k] = v
-	}
-	content, err := json.Marshal(m)
-	must(l.t, err)
-	digest := registry.DigestOf(content)
-	var ref name.Reference = r.Digest(digest)
-	if tag != "" {
-		ref = r.Tag(tag)
-	}
-	must(l.t, remote.Put(ref, rawManifest(content), via(l.t)))
-	return &catalogv1.Descriptor{MediaType: registry.MediaTypeOCIManifest, Digest: digest, Size: int64(len(content))}
-}
-
-type rawManifest []byte
-
-func (m rawManifest) RawManifest() ([]byte, error)        { return m, nil }
-func (m rawManifest) MediaType() (types.MediaType, error) { return types.OCIManifestSchema1, nil }
-
-// asBefore publishes what is in headquarters' registry without a check, as an earlier version did.
-func (l *live) asBefore(ref string, target *catalogv1.Descriptor, referrers ...*catalogv1.Descriptor) {
-	l.t.Helper()
-	l.must(&catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: &catalogv1.Publish{
-		Repository: at(ref).Repository, Tag: at(ref).Tag, Target: target, Referrers: referrers, PushedAt: timestamppb.Now(),
-	}}})
-}
 
 // TestWrongSize_IsNotPublished: whether headquarters knows the layer or not, the reason names it with both sizes.
 func TestWrongSize_IsNotPublished(t *testing.T) { inWorld(t, testWrongSizeIsNotPublished) }

@@ -4,22 +4,11 @@ import (
 	"fmt"
 	"testing"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// long pushes content to this site's registry under its SHA-512, and returns a descriptor with it.
-func (l *live) long(repo string, content []byte) map[string]any {
-	l.t.Helper()
-	digest := digests.Of(content, "sha512:")
-	if _, err := l.Registry.PushBlob(l.t.Context(), repo, digest, registrytest.Whole(content)); err != nil {
-		l.t.Fatal(err)
-	}
-	return map[string]any{"mediaType": "text/plain", "digest": digest, "size": len(content)}
-}
 
 // TestLongDigests: layers and configs with a SHA-512 digest are delivered and verified, and so are
 // signatures of an image that use one.

@@ -2,10 +2,7 @@ package agent
 
 import (
 	"go/ast"
-	"go/parser"
-	"go/token"
 	"go/types"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -21,9 +18,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
-	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/store"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // description finds the name and the labels of a metric in what prometheus.Desc prints.
@@ -71,57 +66,6 @@ func TestSurface_Events(t *testing.T) {
 		now.Add(reason)
 	}
 	surface.Check(t, "events", now)
-}
-
-// eventReasons finds the reasons of events in the calls that record them, since no list has them all.
-func eventReasons(t *testing.T) map[string]bool {
-	reasons := map[string]bool{view.NotKnown: true, view.NotAsked: true, rollout.StepReason("group"): true}
-	for _, kind := range rollout.StepKinds {
-		reasons[rollout.StepReason(kind)] = true
-	}
-	for file, f := range parsedFiles(t) {
-		ast.Inspect(f, func(n ast.Node) bool {
-			if reason := reasonOf(n); reason != nil {
-				expr := types.ExprString(reason)
-				if text, err := strconv.Unquote(expr); err == nil {
-					reasons[text] = true
-				} else if !strings.HasPrefix(expr, "StepReason(") && expr != "reason" { // reason is a parameter
-					t.Errorf("%s: the reason %s of an event is not written out: add its values to this test", file, expr)
-				}
-			}
-			return true
-		})
-	}
-	return reasons
-}
-
-// parsedFiles returns the files of the agent's packages without tests.
-func parsedFiles(t *testing.T) map[string]*ast.File {
-	t.Helper()
-	parsed := map[string]*ast.File{}
-	err := filepath.WalkDir(".", func(file string, _ fs.DirEntry, err error) error {
-		if err == nil && strings.HasSuffix(file, ".go") && !strings.HasSuffix(file, "_test.go") {
-			parsed[file], err = parser.ParseFile(token.NewFileSet(), file, nil, parser.SkipObjectResolution)
-		}
-		return err
-	})
-	must(t, err)
-	return parsed
-}
-
-// reasonOf returns the reason in a call that records an event, or nil for other calls.
-func reasonOf(n ast.Node) ast.Expr {
-	call, ok := n.(*ast.CallExpr)
-	if !ok {
-		return nil
-	}
-	switch fn := strings.ToLower(types.ExprString(call.Fun)); {
-	case strings.HasSuffix(fn, ".normal"), strings.HasSuffix(fn, ".warning"), strings.HasSuffix(fn, ".reporterror"):
-		return call.Args[0]
-	case strings.HasSuffix(fn, ".events.add"):
-		return call.Args[1]
-	}
-	return nil
 }
 
 // keyName matches constants with the key, or the prefix of keys, of stored values or gRPC metadata.

@@ -3,67 +3,15 @@ package agent
 import (
 	"fmt"
 	"math"
-	"path"
-	"strings"
 	"testing"
 	"time"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// sweptHarbor is headquarters with a Harbor that sends no webhooks.
-type sweptHarbor struct {
-	*harbortest.Harbor
-	agent *Agent
-}
-
-// sweepHarbor starts an agent at a Harbor with images, tagsPer in each repository. existing is publish.existing.
-func sweepHarbor(t testing.TB, images, tagsPer int, knobs harbortest.Knobs, existing string) *sweptHarbor {
-	h, g, _ := serveHarbor(t)
-	knobs.DeleteRight = true
-	h.Turn(func(k *harbortest.Knobs) { *k = knobs })
-	for i := range images {
-		project := fmt.Sprintf("team%d", i/tagsPer%5)
-		h.SetProject(project, harbortest.Project{})
-		putImage(h, fmt.Sprintf("%s/app%d", project, i/tagsPer), fmt.Sprintf("v%d", i%tagsPer), i)
-	}
-	s := &sweptHarbor{h, startSweeping(t, g.config, existing)}
-	if existing == "publish" {
-		waitIdle(t, s.agent, images)
-	}
-	<-s.agent.Checks.FirstSweep()
-	until(t, "all images are known", s.agent.queue.Idle)
-	return s
-}
-
-// putImage puts an empty index, which needs no blobs.
-func putImage(h *harbortest.Harbor, repo, tag string, n int) string {
-	return h.PutManifest(repo, tag, registry.MediaTypeOCIIndex, []byte(indexOf(fmt.Sprintf(`"manifests":[],"annotations":{"n":"%d"}`, n))))
-}
-
-// sweep sweeps, and returns the paths of its requests. Regular checks of the registry are left out.
-func (s *sweptHarbor) sweep(t testing.TB, urgent bool) (requests []string) {
-	t.Helper()
-	s.Requests()
-	must(t, s.agent.sweeper.Sweep(t.Context(), urgent))
-	until(t, "the sweep's work is done", s.agent.queue.Idle)
-	for _, r := range s.Requests() {
-		if r.Path != "/v2/" && !strings.HasSuffix(r.Path, "/projects/"+path.Dir(registry.MarkerRepository)) && !strings.Contains(r.Path, registry.MarkerRepository) {
-			requests = append(requests, r.Path)
-		}
-	}
-	return requests
-}
-
-func (s *sweptHarbor) published(repo, tag string) string {
-	rec, _ := s.agent.Node.Catalog().Get(catalog.Ref{Repository: repo, Tag: tag})
-	return catalog.TagDigest(rec)
-}
 
 // TestSweepOfHarborAsksForWhatChanged: an unchanged Harbor costs a few requests, however many tags it has. The
 // next sweep finds what changed without a webhook, and asks only for that.

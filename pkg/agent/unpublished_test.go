@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -11,69 +10,18 @@ import (
 	"testing"
 	"time"
 
-	"github.com/google/go-containerregistry/pkg/name"
-	"github.com/google/go-containerregistry/pkg/v1/remote"
-	"github.com/google/go-containerregistry/pkg/v1/types"
 	"github.com/prometheus/client_golang/prometheus/testutil"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
-
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
-	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
-
-// raw is the content of a manifest.
-type raw []byte
-
-func (m raw) RawManifest() ([]byte, error)        { return m, nil }
-func (m raw) MediaType() (types.MediaType, error) { return types.OCIManifestSchema1, nil }
-
-// pushBroken pushes a manifest that headquarters can't publish, and returns its digest. It has a wrong size
-// for a layer.
-func (l *live) pushBroken(ref string) string {
-	l.t.Helper()
-	to, err := name.ParseReference(l.reg+"/"+ref, name.Insecure)
-	must(l.t, err)
-	blob := []byte("{}")
-	if _, err := l.Registry.PushBlob(context.Background(), at(ref).Repository, registry.DigestOf(blob), local.InMemory(blob)); err != nil {
-		l.t.Fatal(err)
-	}
-	layer := fmt.Sprintf(`{"mediaType":"application/vnd.oci.image.layer.v1.tar","digest":%q,"size":7}`, registry.DigestOf(blob))
-	m := raw(fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":"application/vnd.oci.empty.v1+json","digest":%q,"size":2},"layers":[%s]}`,
-		types.OCIManifestSchema1, registry.DigestOf(blob), layer))
-	must(l.t, remote.Put(to, m, via(l.t)))
-	if l.Embedded == nil {
-		l.queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
-	}
-	return registry.DigestOf(m)
-}
-
-// whereStream stores the last response.
-type whereStream struct {
-	grpc.ServerStream
-	got *adminv1.WhereResponse
-}
-
-func (s *whereStream) Context() context.Context            { return context.Background() }
-func (s *whereStream) Send(w *adminv1.WhereResponse) error { s.got = w; return nil }
-
-func (l *live) whereIs(ref string) (*adminv1.WhereResponse, error) {
-	s := &whereStream{}
-	err := l.admin.Where(&adminv1.WhereRequest{Ref: ref}, s)
-	return s.got, err
-}
-
-func whereText(w *adminv1.WhereResponse) string { return view.WhereOf(w).Text(view.Style{}) }
 
 // TestUnpublished: a user replaces a delivered tag with an image that headquarters can't publish. tree,
 // where, why, doctor and the metrics report it, and none of them reports the site as synced.
@@ -321,43 +269,6 @@ func testUnpublishedExcluded(t *testing.T) {
 	if _, err := hq.whereIs("scratch/app:1"); err == nil || !strings.Contains(err.Error(), "scratch/app is not published: see publish.repositories") {
 		t.Errorf("%v", err)
 	}
-}
-
-// hides returns an error if a status suggests that headquarters' registry has the ref as in the catalog,
-// although it differs.
-func (l *live) hides(ref string) error {
-	l.t.Helper()
-	shown := l.shown(ref)
-	_, rec := l.desired.Record(at(ref))
-	if shown == catalog.TagDigest(rec) {
-		return fmt.Errorf("the registry does not differ from the catalog: %q", shown)
-	}
-	m := l.overview.Tree("").GetGroups()[0].GetMembers()[0]
-	text := view.TreeOf(l.overview.Tree("")).Text(view.Style{})
-	if m.GetState() == "synced" && !strings.Contains(text, ref+" at "+m.GetSite()) &&
-		!strings.Contains(text, ref+" deleted at "+m.GetSite()) {
-		return fmt.Errorf("tree does not name it:\n%s", text)
-	}
-	w, err := l.whereIs(ref)
-	if rec == nil {
-		if !strings.Contains(status.Convert(err).Message(), "is not published") {
-			return fmt.Errorf("where reports %v, %v", w, err)
-		}
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	for _, s := range w.GetSites() {
-		if s.GetSite() == m.GetSite() && (s.GetState() == "delivered" || s.GetDigest() != shown || s.GetReason() == "") {
-			return fmt.Errorf("where reports %v", s)
-		}
-	}
-	why := l.why(ref, m.GetSite())
-	if why.GetState() == "delivered" {
-		return fmt.Errorf("why reports %v", why)
-	}
-	return nil
 }
 
 // TestUnpublished_NoStatusHidesIt: whenever headquarters' registry differs from the catalog, every status

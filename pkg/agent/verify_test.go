@@ -8,31 +8,14 @@ import (
 	"testing"
 	"time"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-
 	"github.com/fanout-io/fanout/internal/auth/login"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
-
-// verified returns the result of a verify, and its differences.
-func (l *live) verified() (done *adminv1.VerifyDone, diffs []*adminv1.Difference) {
-	l.t.Helper()
-	err := l.auditor.Verify(l.t.Context(), &adminv1.VerifyRequest{}, "local", func(m *adminv1.VerifyResponse) error {
-		if d := m.GetDifference(); d != nil {
-			diffs = append(diffs, d)
-		}
-		if d := m.GetDone(); d != nil {
-			done = d
-		}
-		return nil
-	})
-	must(l.t, err)
-	return done, diffs
-}
 
 // TestVerify_NotLookedAt: if the registry does not respond, verify reports an unknown state, and no
 // differences between tags. A difference that the settings accept is reported as accepted.

@@ -3,11 +3,9 @@ package agent
 import (
 	"context"
 	"errors"
-	goflag "flag"
 	"fmt"
 	"net/http"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -15,78 +13,14 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
-
 	"github.com/fanout-io/fanout/internal/names/cause"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
-
-var rewrite = goflag.Bool("rewrite", false, "write what the files in testdata give now")
-
-// harborTree is headquarters and a province whose registry is a fake Harbor.
-type harborTree struct {
-	t      *testing.T
-	hq, gd *live
-	harbor *harbortest.Harbor
-	// passwordFile has the password of the agent.
-	passwordFile string
-}
-
-func newHarborTree(t *testing.T) *harborTree {
-	h, g, password := serveHarbor(t)
-	sites := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
-	return &harborTree{t, sites["hq"], sites["hq/gd"], h, password}
-}
-
-// delayed makes a webhook arrive later than its push, also in virtual time.
-type delayed struct{ http.RoundTripper }
-
-func (d delayed) RoundTrip(r *http.Request) (*http.Response, error) {
-	time.Sleep(time.Millisecond)
-	return d.RoundTripper.RoundTrip(r)
-}
-
-// serveHarbor serves a Harbor for one site.
-func serveHarbor(t testing.TB) (h *harbortest.Harbor, g *gate, passwordFile string) {
-	h = harbortest.New(harbortest.Config{Knobs: harbortest.Knobs{DeleteRight: true}, HookTransport: delayed{transport(t)}})
-	url := serveHTTP(t, h)
-	t.Cleanup(h.Close)
-	passwordFile = filepath.Join(t.TempDir(), "password")
-	must(t, os.WriteFile(passwordFile, []byte(h.Password()), 0o600))
-	return h, &gate{url: url, config: fmt.Sprintf("{type: harbor, url: %q, username: %q, passwordFile: %q}", url, h.Username(), passwordFile)}, passwordFile
-}
-
-func (l *live) why(ref, site string) *adminv1.WhyResponse {
-	l.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-	defer cancel()
-	w, err := l.admin.Why(ctx, &adminv1.WhyRequest{Ref: ref, Site: site})
-	must(l.t, err)
-	return w
-}
-
-// whyPublished asks when headquarters has completed a push. It still counts as being published for a moment
-// after it is in the catalog.
-func (l *live) whyPublished(ref, site string) (w *adminv1.WhyResponse) {
-	l.t.Helper()
-	eventually(l.t, ref+" is published", func() error {
-		if w = l.why(ref, site); w.GetHops()[0].GetState() == refs.Unpublished {
-			return fmt.Errorf("%v", w.GetHops()[0])
-		}
-		return nil
-	})
-	return w
-}
-
-func golden(t *testing.T, name, got string) {
-	t.Helper()
-	agenttest.Golden(t, *rewrite, name, got)
-}
 
 // refusal is a registry's answer to a delivery.
 type refusal struct {

@@ -1,3 +1,6 @@
+// This file has the network namespaces of benchmarks, and slow links between them. A namespace is given by the
+// ID of a process in it.
+
 package integration
 
 import (
@@ -5,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -20,8 +24,6 @@ import (
 
 	"golang.org/x/sys/unix"
 )
-
-// Benchmarks over the kernel's TCP run each site in a network namespace, which is given by the ID of a process there.
 
 // shellIn runs a script in a namespace. It may be called from any goroutine.
 func shellIn(b *testing.B, pid int, format string, args ...any) string {
@@ -208,3 +210,9 @@ func (w wan) carry(from, to *os.File, arrived *atomic.Int64) {
 		line <- packet{bytes.Clone(buf[:n]), int64(wire), free.Add(w.trip / 2)}
 	}
 }
+
+var (
+	slowTime       = flag.Duration("slow.time", 2*time.Minute, "BenchmarkSlowLinks: how long each link needs for its image")
+	slowCongestion = flag.String("slow.congestion", "cubic", "BenchmarkSlowLinks: the congestion control of headquarters")
+	slowPrograms   = flag.String("slow.programs", "", "BenchmarkSlowLinks: a directory with another fanoutd")
+)

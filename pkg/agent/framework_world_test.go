@@ -1,3 +1,7 @@
+// This file has virtual time, the network in memory, and addresses, servers and clients in it. In a test that
+// inWorld runs, these functions use the network in memory. Elsewhere, such as in benchmarks, they use real
+// sockets.
+
 package agent
 
 import (
@@ -33,9 +37,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
 )
-
-// This file has the surroundings of all tests. In a test that inWorld runs, its functions use a network in memory.
-// Elsewhere, such as in benchmarks, the same functions use loopback sockets.
 
 func TestMain(m *testing.M) {
 	deflate.Register()
@@ -267,38 +268,12 @@ func dialGRPC(t testing.TB, addr string, conf *tls.Config, opts ...grpc.DialOpti
 	return conn
 }
 
-// tick makes what follows later than what has happened so far. Work takes no virtual time, but agents order pushes,
-// losses and revocations by their times.
-func tick(t testing.TB) {
-	if networkOf(t) != nil {
-		time.Sleep(time.Millisecond)
+// expectEnd reads until the other side closes the connection.
+func expectEnd(t *testing.T, what string, conn net.Conn) {
+	t.Helper()
+	must(t, conn.SetReadDeadline(time.Now().Add(time.Minute)))
+	_, err := io.Copy(io.Discard, conn)
+	if e := net.Error(nil); errors.As(err, &e) && e.Timeout() {
+		t.Errorf("%s: the connection is still open", what)
 	}
-}
-
-// eventually waits until check returns nil. It gives up before a sweep could hide a lost notification.
-func eventually(t testing.TB, what string, check func() error) {
-	t.Helper()
-	within(t, 2*time.Minute, what, check)
-}
-
-// within is eventually with another limit.
-func within(t testing.TB, limit time.Duration, what string, check func() error) {
-	t.Helper()
-	world.Eventually(t, limit, func() error {
-		if err := check(); err != nil {
-			return fmt.Errorf("%s: %w", what, err)
-		}
-		return nil
-	})
-}
-
-// until waits until ok returns true.
-func until(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	eventually(t, what, func() error {
-		if !ok() {
-			return errors.New("not yet")
-		}
-		return nil
-	})
 }

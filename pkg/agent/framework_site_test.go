@@ -1,19 +1,20 @@
+// This file has spec and site: start, stop and configure sites.
+
 package agent
 
 import (
 	"bytes"
 	"context"
-	"encoding/json"
+	"crypto/ed25519"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
 	"path"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -24,20 +25,16 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
-
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
-	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/tree"
-	"github.com/fanout-io/fanout/pkg/view"
+	"github.com/fanout-io/fanout/pkg/trust"
+	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
-
-// This file starts sites, and asks them as users do: through registries, the HTTP API and the
-// AdminService. The tests in outside_*_test.go use that view. live_tree_test.go adds the view from inside an agent.
 
 const (
 	mib = 1 << 20
@@ -108,13 +105,6 @@ func (l *lockedBuffer) reset() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.b.Reset()
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // start starts sites, and waits until they are ready.
@@ -302,207 +292,93 @@ func (s *site) startRegistry(notifies bool) {
 	})
 }
 
-// linkTo returns the link whose direction Forward leads to another site.
-func (s *site) linkTo(other *site) *world.Link { return s.world.Link(s.name, other.name) }
-
-// says returns an error unless a text contains all words.
-func says(text string, words ...string) error {
-	for _, w := range words {
-		if !strings.Contains(text, w) {
-			return fmt.Errorf("%q does not say %q", text, w)
-		}
-	}
-	return nil
+func (s *site) bootsWithClock(wrong time.Duration) {
+	s.stop()
+	s.host.SetClock(wrong)
+	s.start()
 }
 
-// image returns a new image with random layers of a size.
-func image(size, layers int) registrytest.Image {
-	var blobs [][]byte
-	for range layers {
-		blobs = append(blobs, registrytest.Bytes(rand.Uint64(), size))
-	}
-	return registrytest.NewImage(rand.Uint64(), blobs...)
+// dies ends the agent and removes its data, which includes an embedded registry.
+func (s *site) dies() {
+	s.kill()
+	must(s.t, os.RemoveAll(s.dataPath("")))
 }
 
-// push pushes an image to the site's registry, and returns its digest.
-func (s *site) push(ref string, img registrytest.Image) string {
+// lead makes the site the root of its group.
+func (s *site) lead() {
 	s.t.Helper()
-	time.Sleep(time.Millisecond) // work takes no virtual time, but agents order pushes by their times
-	repo, tag, _ := strings.Cut(ref, ":")
-	registrytest.Push(s.t, s.registry, repo, tag, img)
-	return img.Manifest.Digest
-}
-
-// shows waits until the site's registry shows a digest under a ref, and reads the whole image.
-func (s *site) shows(ref, digest string) {
-	s.t.Helper()
-	repo, tag, _ := strings.Cut(ref, ":")
-	eventually(s.t, s.name+" shows "+ref, func() error {
-		d, err := s.registry.Resolve(s.t.Context(), repo, tag)
-		if err == nil && d.GetDigest() != digest {
-			err = fmt.Errorf("it shows %s, want %s", d.GetDigest(), digest)
-		}
-		return err
-	})
-	s.intact(repo, digest)
-}
-
-// intact reads an image or an index, and compares its manifest and its blobs with their digests.
-func (s *site) intact(repo, digest string) {
-	s.t.Helper()
-	m, err := s.registry.Manifest(s.t.Context(), repo, digest)
-	must(s.t, err)
-	var parts struct {
-		Config            struct{ Digest string }
-		Layers, Manifests []struct{ Digest string }
-	}
-	must(s.t, json.Unmarshal(m.Content, &parts))
-	if got := registry.DigestOf(m.Content); got != digest {
-		s.t.Errorf("%s has %s as manifest %s", s.name, got, digest)
-	}
-	for _, child := range parts.Manifests {
-		s.intact(repo, child.Digest)
-	}
-	if parts.Config.Digest == "" {
-		return
-	}
-	for _, b := range append(parts.Layers, parts.Config) {
-		body, err := s.registry.OpenBlob(s.t.Context(), repo, b.Digest, 0, -1)
-		must(s.t, err)
-		content, err := io.ReadAll(body)
-		must(s.t, errors.Join(err, body.Close()))
-		if got := registry.DigestOf(content); got != b.Digest {
-			s.t.Errorf("%s has %s as blob %s", s.name, got, b.Digest)
-		}
-	}
-}
-
-// gone returns an error unless the site's registry answers that it does not have a ref.
-func (s *site) gone(ref string) error {
-	repo, tag, _ := strings.Cut(ref, ":")
-	if d, err := s.registry.Resolve(s.t.Context(), repo, tag); !errors.Is(err, registry.ErrNotFound) {
-		return fmt.Errorf("%s shows %q under %s (error %v)", s.name, d.GetDigest(), ref, err)
-	}
-	return nil
-}
-
-// loses waits until the site's registry no longer has some refs.
-func (s *site) loses(refs ...string) {
-	s.t.Helper()
-	for _, ref := range refs {
-		eventually(s.t, ref+" goes", func() error { return s.gone(ref) })
-	}
-}
-
-// reports waits until the site's events contain all words.
-func (s *site) reports(words ...string) {
-	s.t.Helper()
-	eventually(s.t, "an event at "+s.name, func() error {
-		events, err := s.get("/api/v1/events")
-		return errors.Join(err, says(events, words...))
-	})
-}
-
-// get reads a page of the agent.
-func (s *site) get(page string) (string, error) {
-	resp, err := s.http.Get("http://" + s.addr(7402) + page)
-	if err != nil {
-		return "", err
-	}
-	defer resp.Body.Close()
-	body, err := io.ReadAll(resp.Body)
-	if err == nil && resp.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s of %s: %s: %s", page, s.name, resp.Status, body)
-	}
-	return string(body), err
-}
-
-// ask reads a document of the HTTP API. fanoutctl prints the same with -o json.
-func ask[T any](s *site, page string) (doc T, err error) {
-	body, err := s.get("/api/v1/" + page)
-	if err != nil {
-		return doc, err
-	}
-	err = json.Unmarshal([]byte(body), &doc)
-	return doc, err
-}
-
-// metric returns the value of a metric, and reports whether it exists.
-func (s *site) metric(name string) (float64, bool) {
-	s.t.Helper()
-	body, err := s.get("/metrics")
-	must(s.t, err)
-	for line := range strings.Lines(body) {
-		if value, ok := strings.CutPrefix(line, name+" "); ok {
-			f, err := strconv.ParseFloat(strings.TrimSpace(value), 64)
-			must(s.t, err)
-			return f, true
-		}
-	}
-	return 0, false
-}
-
-// where waits until what the site reports about a ref at a site is as wanted.
-func (s *site) where(ref, at string, want func(view.Site) error) {
-	s.t.Helper()
-	eventually(s.t, "where "+ref+" at "+at, func() error {
-		doc, err := ask[view.Where](s, "where?ref="+ref)
-		for _, w := range doc.Sites {
-			if w.Site != at {
-				continue
-			}
-			if err := want(w); err != nil {
-				return fmt.Errorf("%w: %+v", err, w)
-			}
+	eventually(s.t, s.name+" leads", func() error {
+		if s.agent.Node.IsRoot() {
 			return nil
 		}
-		return errors.Join(err, errors.New("the site is not listed"))
+		_, err := s.admin.Lead(s.t.Context(), &adminv1.LeadRequest{Site: s.name})
+		return errors.Join(err, errors.New("not yet"))
 	})
 }
 
-// inState wants a state, for a reason that contains all words.
-func inState(state string, words ...string) func(view.Site) error {
-	return func(w view.Site) error {
-		if w.State != state {
-			return fmt.Errorf("it is not %s", state)
-		}
-		return says(w.Reason, words...)
+// resubscribe restarts sites with another value of subscribe.
+func resubscribe(to string, sites ...*site) {
+	for _, s := range sites {
+		s.kill()
+		s.settings = regexp.MustCompile(`subscribe: .*`).ReplaceAllLiteralString(s.settings, "subscribe: "+to)
+		s.start()
 	}
 }
 
-// quiet waits until the site reports that all sites have a digest under a ref.
-func (s *site) quiet(ref, digest string) {
-	s.t.Helper()
-	eventually(s.t, "all sites have "+ref, func() error {
-		doc, err := ask[view.Where](s, "where?ref="+ref)
-		if len(doc.Sites) == 0 {
-			return errors.Join(err, errors.New("no site is known"))
-		}
-		for _, w := range doc.Sites {
-			if w.State != "delivered" || w.Digest != digest {
-				return fmt.Errorf("%+v", w)
-			}
-		}
-		return nil
-	})
+// threeMembers starts a headquarters whose members are like one spec, and a province.
+func threeMembers(t *testing.T, like spec) (a, b, c *site) {
+	specs := []spec{{name: "gd-a", group: "hq/gd"}}
+	for _, name := range []string{"hq-a", "hq-b", "hq-c"} {
+		like.name, like.group = name, "hq"
+		specs = append(specs, like)
+	}
+	sites := start(t, specs...)
+	sites["hq-b"].answersForGroup()
+	sites["hq-b"].treeSays("gd-a", "synced")
+	return sites["hq-a"], sites["hq-b"], sites["hq-c"]
 }
 
-// treeSays waits until the site reports a state of a site, for a reason that contains all words.
-func (s *site) treeSays(at, state string, words ...string) {
-	s.t.Helper()
-	eventually(s.t, "tree says "+state+" of "+at, func() error {
-		tree, err := ask[view.Tree](s, "tree")
-		for _, g := range tree.Groups {
-			for _, m := range g.Members {
-				if m.Site != at {
-					continue
-				}
-				if m.State != state {
-					return fmt.Errorf("%+v", m)
-				}
-				return says(m.Reason+" ("+m.Error+")", words...)
-			}
+// collects makes an embedded registry collect its garbage all the time.
+const collects = ", gc: {interval: 500ms, grace: 500ms}"
+
+// sharedDirectory returns the configuration keys of embedded registries that share a directory.
+func sharedDirectory(t *testing.T) string { return fmt.Sprintf(", shared: nas, data: %q", t.TempDir()) }
+
+const quickSweeps = "sweep: {interval: 10s}\n"
+
+// startKeepingCity starts headquarters, a province, and a city that gets subscribe.keep from the settings.
+func startKeepingCity(t *testing.T, keep int) (hq, city *site) {
+	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
+	hq, city = sites["hq"], sites["sz"]
+	hq.treeSays("sz", "synced")
+	hq.applyGroups(false, fmt.Sprintf("{groups: ['hq/*/*'], subscribe: {keep: %d}}", keep))
+	hq.describes("hq/gd/sz", fmt.Sprint("subscribe.keep ", keep))
+	return hq, city
+}
+
+// withKeys gives sites certificates, and makes them require signed records.
+func withKeys(t *testing.T, specs ...spec) []spec {
+	dir := t.TempDir()
+	must(t, identity.InitCA(dir, "example.com"))
+	public, root, err := ed25519.GenerateKey(nil)
+	must(t, err)
+	named, key, err := ed25519.GenerateKey(nil)
+	must(t, err)
+	list := &trust.Document{Version: 1, Ends: time.Now().Add(time.Hour), Keys: []ed25519.PublicKey{named}}
+	signed, err := list.Sign(root)
+	must(t, err)
+	file, err := trust.EncodePrivate(key, signed)
+	must(t, errors.Join(err, os.WriteFile(dir+"/signing.key", file, 0o600)))
+	file, err = trust.EncodePublic(public)
+	must(t, errors.Join(err, os.WriteFile(dir+"/root.pub", file, 0o600)))
+	for i, s := range specs {
+		out, role := filepath.Join(dir, s.name), "records: signed"
+		must(t, identity.Issue(dir, identity.ID{Group: s.group, Site: s.name}, identity.IssueOptions{OutDir: out}))
+		if s.group == "hq" {
+			role = "key: " + dir + "/signing.key"
 		}
-		return errors.Join(err, errors.New("the site is not listed"))
-	})
+		specs[i].extra += fmt.Sprintf("trust: {root: %s/root.pub, %s}\n", dir, role) + fmt.Sprintf(
+			"tls: {cert: %[1]s/tls.crt, key: %[1]s/tls.key, ca: %[1]s/ca.crt, trustDomain: example.com}\n", out)
+	}
+	return specs
 }

@@ -1,3 +1,5 @@
+// This file has the programs and files of earlier releases.
+
 package integration
 
 import (
@@ -166,3 +168,68 @@ func lacks(was, is any, moving ...string) error {
 	}
 	return nil
 }
+
+// storageFormats are the formats that releases have written, each with its first commit, and with the
+// releases that write it. See docs/upgrade.md.
+var storageFormats = []struct {
+	format  int
+	commit  string
+	refused bool // by a group at today's feature level
+}{
+	{1, "d3720f48d6a75d6f55448dee5e112168db9e08c2", true},
+	{2, "348c790cb1a222f8fec6ededfa69ff7230c9c05e", true},
+	{3, "31b10281e7bdca892748d6c96d2ed02ad6cbb559", true},
+	{4, "15fc5afddf4cc01e6ececebe4d56bf5fb78efdb9", true},
+	{4, "c4a26b8c244463027a4af138e163b1541c9fdd2a", true},
+	{5, "9fe4409e591bf84bf0306eb6096f807f497991ec", true},
+	{6, "020d7aa742f7081a7505636c11f61a09106f61bc", true},
+	{6, "a52c61ef93b7a32ece8dbfc1031e631eb1fe69fd", true},
+	{7, "0585a924d205b692ef1552dc1718b06cb348d1a9", true},
+	{8, "f0f9bd54a67ad0a583057e39f302316455881563", true},
+	{9, "f3cb5cde482e9e48827476bbc3258cb68ddfce79", true},
+	{9, "33054cca9b5379a2097c49ba45a87cc5252962eb", true},
+	{10, "db5cd02bf2cb36173b0667c39e63ffaedf743e82", false},
+}
+
+// Files that users of the first release have written.
+const (
+	oldConfig = `labels: {tier: %s}
+subscribe: {repositories: ["**"], exclude: [scratch/**], keep: 0}
+sweep: {interval: 5m}
+scrub: {interval: 168h}
+drift: {changed: repair, deleted: repair}
+limits: {download: 1Gbps, upload: 1Gbps, spool: 2GiB}
+`
+	oldPublish  = "publish: {repositories: [\"**\"], exclude: [scratch/**], existing: ignore, deletes: ignore, copies: 2}\n"
+	oldPolicies = `apiVersion: fanout/v1
+kind: Policy
+metadata: {name: releases}
+spec:
+  repositories: [prod/**]
+  delivery: staged
+  maxFreeze: 72h
+---
+apiVersion: fanout/v1
+kind: Policy
+metadata: {name: hotfix}
+spec:
+  repositories: [hotfix/**]
+  delivery: cascade
+`
+	oldPlan = `apiVersion: fanout/v1
+kind: Plan
+metadata: {name: by-tier}
+spec:
+  timezone: Asia/Shanghai
+  defaults: {maxConcurrent: 50%, onFailure: pause, onOffline: skip, deadline: 72h}
+  waves:
+  - name: provinces
+    groups: [hq/gd]
+    window: {allow: ["0 0 * * * / 24h"]}
+    gates: {after: [{approval: {}}]}
+  - name: cities
+    selector: {matchLabels: {tier: city}}
+    maxFailures: 10%
+    soak: 1s
+`
+)

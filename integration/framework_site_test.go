@@ -1,14 +1,16 @@
-// Package integration runs real fanoutd processes with embedded registries on loopback addresses, pushes and
-// pulls images with go-containerregistry, and injects faults.
+// This file has spec and site: start, stop and measure the processes of agents.
+
 package integration
 
 import (
 	"bytes"
 	"cmp"
-	"context"
-	"flag"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
+	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -16,78 +18,11 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/google/go-containerregistry/pkg/v1/remote"
-
-	"github.com/fanout-io/fanout/internal/testing/ramdisk"
-	"github.com/fanout-io/fanout/internal/testing/testcache"
 )
-
-var binaries string
-
-func TestMain(m *testing.M) {
-	if config := os.Getenv(registryEnv); config != "" {
-		if err := serveRegistry(config); err != nil {
-			fmt.Fprintln(os.Stderr, "registry:", err)
-			os.Exit(1)
-		}
-		return
-	}
-	if file := os.Getenv(agentEnv); file != "" {
-		if err := serveAgent(file); err != nil {
-			fmt.Fprintln(os.Stderr, "agent:", err)
-			os.Exit(1)
-		}
-		return
-	}
-	flag.Parse()
-	if err := build(); err != nil {
-		fmt.Fprintln(os.Stderr, "building the binaries:", err)
-		os.Exit(1)
-	}
-	remote.DefaultTransport = plainOnLoopback{remote.DefaultTransport}
-	code := ramdisk.Tests{M: m}.Run()
-	_ = os.RemoveAll(binaries)
-	// "go test" does not know from which files the programs were built, or which ones they read.
-	if err := testcache.DependOn("go.mod", "cmd", "deploy", "internal", "pkg", "proto"); err != nil {
-		fmt.Fprintln(os.Stderr, "listing the sources:", err)
-		code = 1
-	}
-	os.Exit(code)
-}
-
-// plainOnLoopback refuses HTTPS for the registries of the tests. Package remote tries it before each operation,
-// which costs a connection and a key exchange. A test of a registry with TLS brings its own transport.
-type plainOnLoopback struct{ http.RoundTripper }
-
-// RoundTrip implements http.RoundTripper.
-func (p plainOnLoopback) RoundTrip(r *http.Request) (*http.Response, error) {
-	if r.URL.Scheme == "https" && r.URL.Hostname() == "127.0.0.1" {
-		return nil, http.ErrSchemeMismatch
-	}
-	return p.RoundTripper.RoundTrip(r)
-}
-
-// build builds the programs. They stay in bin, so that the next run links only those that have changed. The tests
-// use copies, which another run cannot replace.
-func build() (err error) {
-	const kept = "../bin/integration/"
-	cmd := exec.Command("go", "build", "-ldflags=-w", "-o", kept, "github.com/fanout-io/fanout/cmd/...")
-	cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
-	if err := cmd.Run(); err != nil {
-		return err
-	}
-	if binaries, err = os.MkdirTemp("", "fanout-integration-"); err != nil {
-		return err
-	}
-	return os.CopyFS(binaries, os.DirFS(kept))
-}
-
-// waitLimit bounds every wait. Nothing should take that long, even on a machine that is very busy.
-const waitLimit = 2 * time.Minute
 
 // site is one fanoutd process.
 type site struct {
@@ -346,99 +281,231 @@ func (s *site) waitReady() {
 	})
 }
 
-// eventually waits for a condition, with a deadline.
-func eventually(t testing.TB, what string, check func() error) {
-	t.Helper()
-	within(t, waitLimit, what, check)
-}
-
-// within waits for a condition for some time. Its pauses are several times as long as a check, so that checks
-// that start processes leave processor time to what they wait for.
-func within(t testing.TB, limit time.Duration, what string, check func() error) {
-	t.Helper()
-	deadline := time.Now().Add(limit)
-	for pause := 20 * time.Millisecond; ; pause = min(pause*3/2, 200*time.Millisecond) {
-		began := time.Now()
-		err := check()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%s: not within %s: %v", what, limit, err)
-		}
-		time.Sleep(min(max(pause, 4*time.Since(began)), time.Second))
-	}
-}
-
-// ctl runs fanoutctl against a site.
-func (s *site) ctl(args ...string) ([]byte, int) {
-	s.t.Helper()
-	out, _, code := s.says(args...)
-	return out, code
-}
-
-// says is like ctl, and also returns what fanoutctl wrote to stderr.
-func (s *site) says(args ...string) (stdout, stderr []byte, code int) {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, filepath.Join(binaries, "fanoutctl"), append([]string{"--server", s.fabric}, args...)...)
-	var errs bytes.Buffer
-	cmd.Stderr = &errs
-	out, err := cmd.Output()
-	if err != nil && cmd.ProcessState == nil {
-		s.t.Fatalf("fanoutctl %v: %v", args, err)
-	}
-	if cmd.ProcessState.ExitCode() != 0 {
-		s.t.Logf("fanoutctl %v: exit %d: %s", args, cmd.ProcessState.ExitCode(), errs.Bytes())
-	}
-	return out, errs.Bytes(), cmd.ProcessState.ExitCode()
-}
-
-// metric returns the value of a metric at a site.
-func (s *site) metric(name string) float64 {
-	s.t.Helper()
-	v, ok := s.findMetric(name)
-	if !ok {
-		s.t.Fatalf("%s has no metric %s", s.name, name)
-	}
-	return v
-}
-
-// findMetric is like metric, but the metric may not exist yet.
-func (s *site) findMetric(name string) (float64, bool) {
-	s.t.Helper()
-	resp, err := http.Get("http://" + s.http + "/metrics")
+// cpu returns the processor time that the process has used.
+func (s *site) cpu() time.Duration {
+	stat, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(s.cmd.Process.Pid), "stat"))
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	defer resp.Body.Close()
-	body, err := io.ReadAll(resp.Body)
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+2:]))
+	var ticks int64
+	for _, f := range fields[11:13] {
+		n, err := strconv.ParseInt(f, 10, 64)
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		ticks += n
+	}
+	return time.Duration(ticks) * (time.Second / 100)
+}
+
+// peak returns the maximum resident memory of the process in bytes.
+func (s *site) peak() int64 { return s.memory("VmHWM") }
+
+// memory returns a field of /proc/PID/status in bytes.
+func (s *site) memory(field string) int64 {
+	status, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(s.cmd.Process.Pid), "status"))
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	for line := range strings.Lines(string(body)) {
-		if value, ok := strings.CutPrefix(line, name+" "); ok {
-			f, err := strconv.ParseFloat(strings.TrimSpace(value), 64)
+	for _, line := range strings.Split(string(status), "\n") {
+		if kib, ok := strings.CutPrefix(line, field+":"); ok {
+			n, err := strconv.ParseInt(strings.TrimSpace(strings.TrimSuffix(kib, "kB")), 10, 64)
 			if err != nil {
 				s.t.Fatal(err)
 			}
-			return f, true
+			return n << 10
 		}
 	}
-	return 0, false
+	s.t.Fatal("no " + field)
+	return 0
 }
 
-type whereSite struct {
-	Site, Group, State, Digest, Want, Reason string
-	BytesLeft                                int64
-}
-
-func (s *site) where(ref string) []whereSite {
+// signal sends a signal to the agent.
+func (s *site) signal(sig syscall.Signal) {
 	s.t.Helper()
-	var w struct{ Sites []whereSite }
-	if _, err := s.ask(&w, "where", "ref", ref); err != nil {
-		return nil
+	if err := s.cmd.Process.Signal(sig); err != nil {
+		s.t.Fatal(err)
 	}
-	return w.Sites
+}
+
+// logged reports whether the log has a line with a message.
+func (s *site) logged(message string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return bytes.Contains(s.log.Bytes(), []byte(`"msg":"`+message+`"`))
+}
+
+// keepLog writes the agent's complete log to the directory of `go test -artifacts`.
+func (s *site) keepLog() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := os.WriteFile(filepath.Join(s.t.ArtifactDir(), s.name+".log"), s.log.Bytes(), 0o600); err != nil {
+		s.t.Error(err)
+	}
+}
+
+// wrong sets an agent's clock wrong.
+func (s *site) wrong(off time.Duration) {
+	s.t.Helper()
+	name := filepath.Join(s.dir, "clock")
+	if err := os.WriteFile(name+".new", []byte(off.String()), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+	if err := os.Rename(name+".new", name); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// alive waits until a site's process answers.
+func (s *site) alive() {
+	s.t.Helper()
+	eventually(s.t, s.name+" is alive", func() error {
+		resp, err := http.Get("http://" + s.http + "/healthz")
+		if err != nil {
+			return err
+		}
+		return resp.Body.Close()
+	})
+}
+
+// resident returns how much memory a site's process uses, in bytes.
+func (s *site) resident() int64 {
+	s.t.Helper()
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.cmd.Process.Pid))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	for line := range strings.Lines(string(status)) {
+		if rest, ok := strings.CutPrefix(line, "VmRSS:"); ok {
+			kib, err := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64)
+			if err != nil {
+				s.t.Fatal(err)
+			}
+			return kib << 10
+		}
+	}
+	s.t.Fatalf("no VmRSS: %s", status)
+	return 0
+}
+
+// resubscribed restarts a site with another subscription.
+func (s *site) resubscribed(patterns ...string) {
+	s.t.Helper()
+	s.stop()
+	s.extra = fmt.Sprintf("subscribe: {repositories: [\"%s\"]}\n", strings.Join(patterns, `", "`))
+	s.start()
+	s.waitReady()
+}
+
+// lastPort is the port that was handed out last. The ports are below those that the kernel assigns by itself,
+// and none is handed out again before all others were. So the port of a process that is about to start, or to
+// restart, stays free, whatever else runs on the machine.
+var lastPort atomic.Uint32
+
+const (
+	firstPort = 12000
+	ports     = 20000
+)
+
+// addresses hands out loopback addresses, and keeps them reserved until all are chosen.
+type addresses struct {
+	t    testing.TB
+	open []net.Listener
+}
+
+func (a *addresses) next() string {
+	lastPort.CompareAndSwap(0, uint32(os.Getpid()*97%ports)) // another run of these tests starts at another port
+	var err error
+	for range 100 {
+		var l net.Listener
+		l, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", firstPort+lastPort.Add(1)%ports))
+		if err == nil {
+			a.open = append(a.open, l)
+			return l.Addr().String()
+		}
+	}
+	a.t.Fatal(err)
+	return ""
+}
+
+func (a *addresses) release() {
+	for _, l := range a.open {
+		_ = l.Close()
+	}
+}
+
+func (l *generated) reader() io.Reader {
+	return io.LimitReader(rand.NewChaCha8([32]byte{l.seed, byte(l.size >> 20)}), l.size)
+}
+
+// clockBound is the minimum difference between the times of two pushes that lets agents order them by time.
+const clockBound = 2 * time.Second
+
+// checkLog checks that each line of an agent's log is as docs/reference/telemetry.md says: JSON, with the keys that
+// every line has, and no key twice. So a panic, or a library that does not use the log, fails the test.
+func checkLog(t testing.TB, name string, log []byte) {
+	t.Helper()
+	for line := range bytes.Lines(log) {
+		if err := checkLine(line); err != nil {
+			t.Errorf("%s logged a line that is none (%v): %.2000s", name, err, line)
+			return
+		}
+	}
+}
+
+func checkLine(line []byte) error {
+	keys := map[string]bool{}
+	dec := json.NewDecoder(bytes.NewReader(line))
+	if tok, err := dec.Token(); err != nil || tok != json.Delim('{') {
+		return errors.New("it is not a JSON object")
+	}
+	for dec.More() {
+		tok, err := dec.Token()
+		if err != nil {
+			return err
+		}
+		key := tok.(string)
+		if keys[key] {
+			return fmt.Errorf("the key %q is there twice", key)
+		}
+		keys[key] = true
+		var value json.RawMessage
+		if err := dec.Decode(&value); err != nil {
+			return fmt.Errorf("%s: %w", key, err)
+		}
+	}
+	for _, key := range []string{"time", "level", "msg"} {
+		if !keys[key] {
+			return fmt.Errorf("it has no %q", key)
+		}
+	}
+	return nil
+}
+
+// lose kills the agents of a group, removes everything except keep from their data directories, and starts
+// them again. Registries with their own process are not affected.
+func lose(keep string, sites ...*site) {
+	for _, s := range sites {
+		s.t.Helper()
+		s.kill()
+		entries, err := os.ReadDir(s.dir)
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		for _, e := range entries {
+			if e.Name() == keep {
+				continue
+			}
+			if err := os.RemoveAll(filepath.Join(s.dir, e.Name())); err != nil {
+				s.t.Fatal(err)
+			}
+		}
+	}
+	for _, s := range sites {
+		s.start()
+	}
+	for _, s := range sites {
+		s.waitReady()
+	}
 }

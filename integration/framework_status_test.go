@@ -1,0 +1,650 @@
+// This file has helpers that read what a site reports: where, why, doctor, verify, members and metrics.
+
+package integration
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// metric returns the value of a metric at a site.
+func (s *site) metric(name string) float64 {
+	s.t.Helper()
+	v, ok := s.findMetric(name)
+	if !ok {
+		s.t.Fatalf("%s has no metric %s", s.name, name)
+	}
+	return v
+}
+
+// findMetric is like metric, but the metric may not exist yet.
+func (s *site) findMetric(name string) (float64, bool) {
+	s.t.Helper()
+	resp, err := http.Get("http://" + s.http + "/metrics")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	for line := range strings.Lines(string(body)) {
+		if value, ok := strings.CutPrefix(line, name+" "); ok {
+			f, err := strconv.ParseFloat(strings.TrimSpace(value), 64)
+			if err != nil {
+				s.t.Fatal(err)
+			}
+			return f, true
+		}
+	}
+	return 0, false
+}
+
+type whereSite struct {
+	Site, Group, State, Digest, Want, Reason string
+	BytesLeft                                int64
+}
+
+func (s *site) where(ref string) []whereSite {
+	s.t.Helper()
+	var w struct{ Sites []whereSite }
+	if _, err := s.ask(&w, "where", "ref", ref); err != nil {
+		return nil
+	}
+	return w.Sites
+}
+
+// deletions is the output of `fanoutctl deletions list`.
+type deletions struct {
+	Deletions []struct{ Ref, Site, State, Digest string }
+}
+
+func (s *site) heldDeletions() int {
+	var d deletions
+	s.document(&d, "deletions", "list")
+	held := 0
+	for _, x := range d.Deletions {
+		if x.State == "held" && x.Site == "hq-a" && x.Digest != "" {
+			held++
+		}
+	}
+	return held
+}
+
+// newsreel collects the output of `events --follow`.
+type newsreel struct {
+	mu   sync.Mutex
+	seen []view.Event
+}
+
+func (s *site) news(t *testing.T, args ...string) *newsreel {
+	t.Helper()
+	ctx, cancel := context.WithCancel(context.Background())
+	cmd := exec.CommandContext(ctx, filepath.Join(binaries, "fanoutctl"), append([]string{"--server", s.fabric, "events", "--follow", "-o", "json"}, args...)...)
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	f := &newsreel{}
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for lines := bufio.NewScanner(out); lines.Scan(); {
+			var e view.Event
+			if json.Unmarshal(lines.Bytes(), &e) == nil {
+				f.mu.Lock()
+				f.seen = append(f.seen, e)
+				f.mu.Unlock()
+			}
+		}
+	})
+	t.Cleanup(func() { cancel(); wg.Wait(); _ = cmd.Wait() })
+	return f
+}
+
+func (f *newsreel) has(reason, words string) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if slices.ContainsFunc(f.seen, func(e view.Event) bool { return e.Reason == reason && strings.Contains(e.Message, words) }) {
+		return nil
+	}
+	return fmt.Errorf("%+v", f.seen)
+}
+
+type checked struct{ Name, State, Detail, Mend, Error string }
+
+// doctor runs fanoutctl doctor and returns the checks by site and name.
+func (s *site) doctor() (map[string]map[string]checked, int) {
+	s.t.Helper()
+	out, code := s.ctl("doctor", "-o", "json")
+	var doc struct {
+		SchemaVersion int
+		Sites         []struct {
+			Site   string
+			Checks []checked
+		}
+	}
+	if err := json.Unmarshal(out, &doc); err != nil || doc.SchemaVersion != 1 {
+		s.t.Fatalf("doctor -o json: %v: %s", err, out)
+	}
+	all := map[string]map[string]checked{}
+	for _, x := range doc.Sites {
+		all[x.Site] = map[string]checked{}
+		for _, c := range x.Checks {
+			if c.State != "unknown" && (c.State == "ok") != (c.Mend == "") {
+				s.t.Errorf("%s: %+v: only failed checks should have a fix", x.Site, c)
+			}
+			all[x.Site][c.Name] = c
+		}
+	}
+	return all, code
+}
+
+func (c checked) is(state string, words ...string) error {
+	if c.State != state {
+		return fmt.Errorf("want %s: %+v", state, c)
+	}
+	return says(c.Detail+c.Mend+c.Error, words...)
+}
+
+// refState waits until where reports a state for a ref at a site, with a reason that contains the given
+// words.
+func refState(t testing.TB, hq *site, ref, at, state string, words ...string) {
+	t.Helper()
+	eventually(t, fmt.Sprintf("where says %s of %s at %s", state, ref, at), func() error {
+		for _, w := range hq.where(ref) {
+			if w.Site != at {
+				continue
+			}
+			if w.State != state {
+				return fmt.Errorf("%+v", w)
+			}
+			return says(w.Reason, words...)
+		}
+		return fmt.Errorf("no such site")
+	})
+}
+
+// memberInfo is a line of `member list`.
+type memberInfo struct {
+	Site, ID, Role, State string
+	Voter                 bool
+}
+
+// memberList returns the members of a site's group by name.
+func (s *site) memberList() (map[string]memberInfo, error) {
+	s.t.Helper()
+	out, code := s.ctl("member", "list", "-o", "json", "--timeout", "5s")
+	if code != 0 {
+		return nil, fmt.Errorf("member list: exit %d", code)
+	}
+	var doc struct{ Members []memberInfo }
+	if err := json.Unmarshal(out, &doc); err != nil {
+		s.t.Fatalf("member list -o json: %v: %s", err, out)
+	}
+	list := map[string]memberInfo{}
+	for _, m := range doc.Members {
+		list[m.Site] = m
+	}
+	return list, nil
+}
+
+// vote waits until exactly these sites are members, and each has a vote.
+func vote(t testing.TB, at *site, names ...string) {
+	t.Helper()
+	eventually(t, fmt.Sprint("members with a vote: ", names), func() error {
+		list, err := at.memberList()
+		if err != nil {
+			return err
+		}
+		for _, name := range names {
+			if !list[name].Voter || list[name].State == "unreachable" {
+				return fmt.Errorf("%v", list)
+			}
+		}
+		if len(list) != len(names) {
+			return fmt.Errorf("%v", list)
+		}
+		return nil
+	})
+}
+
+// leads returns the name of the root.
+func (s *site) leads() string {
+	list, err := s.memberList()
+	if err != nil {
+		return ""
+	}
+	for name, m := range list {
+		if m.Role == "root" {
+			return name
+		}
+	}
+	return ""
+}
+
+// saysRemoved waits until an agent reports that it was removed, in its log and at /readyz.
+func (s *site) saysRemoved() {
+	s.t.Helper()
+	const words = "this site was removed from group"
+	eventually(s.t, s.name+" says that it was removed", func() error {
+		resp, err := http.Get("http://" + s.http + "/readyz?verbose")
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+		body, _ := io.ReadAll(resp.Body)
+		s.mu.Lock()
+		log := s.log.String()
+		s.mu.Unlock()
+		if resp.StatusCode != http.StatusServiceUnavailable || !strings.Contains(string(body), words) || !strings.Contains(log, words) {
+			return fmt.Errorf("%s", body)
+		}
+		return nil
+	})
+	if _, code := s.ctl("tree"); code != 1 {
+		s.t.Errorf("tree at %s: exit %d", s.name, code)
+	}
+}
+
+// term returns the term of the site's group.
+func (s *site) term() (term uint64) {
+	s.t.Helper()
+	s.waitReady()
+	eventually(s.t, "the group has a root", func() error {
+		var tree struct {
+			Groups []struct {
+				Group, Root string
+				Term        uint64
+			}
+		}
+		out, err := s.ask(&tree, "tree", "group", s.group)
+		if err != nil {
+			return err
+		}
+		for _, g := range tree.Groups {
+			if g.Group == s.group && g.Root != "" {
+				term = g.Term
+				return nil
+			}
+		}
+		return fmt.Errorf("%s", out)
+	})
+	return term
+}
+
+// parentOf returns the group to which a group is attached, and why it is degraded.
+func (s *site) parentOf(group string) (parent, reason string) {
+	var tree struct {
+		Groups []struct{ Group, Parent, Reason string }
+	}
+	if _, err := s.ask(&tree, "tree"); err != nil {
+		return "", err.Error()
+	}
+	for _, g := range tree.Groups {
+		if g.Group == group {
+			return g.Parent, g.Reason
+		}
+	}
+	return "", ""
+}
+
+// attachedTo waits until a group's own agent reports that it is attached to a parent.
+func attachedTo(t testing.TB, s *site, parent string) {
+	t.Helper()
+	within(t, 2*waitLimit, s.group+" attaches to "+parent, func() error {
+		if p, why := s.parentOf(s.group); p != parent {
+			return fmt.Errorf("it is attached to %q: %s", p, why)
+		}
+		return nil
+	})
+}
+
+// received returns how many bytes of blobs a site has got from others.
+func (s *site) received() float64 {
+	s.t.Helper()
+	upstream, _ := s.findMetric(`fanout_transfer_received_bytes_total{source="upstream"}`)
+	member, _ := s.findMetric(`fanout_transfer_received_bytes_total{source="fellow"}`)
+	return upstream + member
+}
+
+type verifiedDifference struct{ Ref, Kind, Digest, Reason string }
+
+type verifiedSite struct {
+	Site, State, Reason, View, Shown string
+	Refs, Blobs, Repaired            int
+	Bytes                            int64
+	Differences                      []verifiedDifference
+}
+
+// verify runs fanoutctl verify, and returns the result for one site and the exit code.
+func (s *site) verify(of string, args ...string) (verifiedSite, int) {
+	s.t.Helper()
+	var out []byte
+	var code int
+	eventually(s.t, "verify answers", func() error { // not while a root is elected
+		if out, code = s.ctl(append([]string{"verify", "-o", "json"}, args...)...); code == 1 {
+			return fmt.Errorf("exit 1: %s", out)
+		}
+		return nil
+	})
+	var doc struct {
+		SchemaVersion int
+		Sites         []verifiedSite
+	}
+	if err := json.Unmarshal(out, &doc); err != nil || doc.SchemaVersion != 1 {
+		s.t.Fatalf("verify -o json: %v: %s", err, out)
+	}
+	i := slices.IndexFunc(doc.Sites, func(v verifiedSite) bool { return v.Site == of })
+	if i < 0 {
+		s.t.Fatalf("verify says nothing of %s: %s", of, out)
+	}
+	return doc.Sites[i], code
+}
+
+// finds checks that verify reports exactly these differences at a site, as "ref kind digest".
+func (s *site) finds(of string, args []string, want ...string) {
+	s.t.Helper()
+	v, code := s.verify(of, append([]string{of}, args...)...)
+	var got []string
+	for _, d := range v.Differences {
+		got = append(got, d.Ref+" "+d.Kind+" "+d.Digest)
+		if d.Reason == "" {
+			s.t.Errorf("%s %s has no reason", d.Ref, d.Kind)
+		}
+	}
+	slices.Sort(got)
+	slices.Sort(want)
+	wantCode, wantState := 0, "equal"
+	if len(want) > 0 {
+		wantCode, wantState = 4, "different"
+	}
+	if !slices.Equal(got, want) || code != wantCode || v.State != wantState {
+		s.t.Fatalf("verify %s %v: exit %d, %s, %q; want exit %d, %q", of, args, code, v.State, got, wantCode, want)
+	}
+}
+
+// why waits until an agent's answer is as wanted.
+func (s *site) why(ref, site string, want func(view.Why) bool) view.Why {
+	s.t.Helper()
+	var w view.Why
+	eventually(s.t, fmt.Sprintf("%s explains %s %s", s.name, ref, site), func() (err error) {
+		var early view.Why // the page is cheaper to poll than fanoutctl
+		if _, err := s.ask(&early, "why", "ref", ref, "site", site); err == nil && !want(early) {
+			return fmt.Errorf("its page says %+v", early)
+		}
+		if w, err = asks[view.Why](s, "why", ref, site); err != nil {
+			return err
+		}
+		if !want(w) {
+			return fmt.Errorf("it says %+v", w)
+		}
+		return nil
+	})
+	return w
+}
+
+func causedBy(cause string) func(view.Why) bool {
+	return func(w view.Why) bool { return w.Cause == cause }
+}
+
+// whyFabric starts headquarters, a province, and a city whose registry is a Harbor with a project without
+// free space. app/web:1 is everywhere, team/app:1 is not in the city.
+func whyFabric(t *testing.T) (hq, gd, sz *site, harbor *fakeRegistry) {
+	t.Helper()
+	harbor = serveFake(t, "harbor", harbortest.Config{Knobs: harbortest.Knobs{DeleteRight: true}})
+	harbor.SetProject("team", harbortest.Project{Quota: 2048})
+	sites := start(t, spec{name: "hq-a", group: "hq", counted: true}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz", extra: harbor.extra})
+	hq, gd, sz = sites["hq-a"], sites["gd-a"], sites["sz-a"]
+	shows(t, gd, "app/web:1", push(t, hq, "app/web:1", image(t, 64<<10, 2)))
+	shows(t, gd, "team/app:1", push(t, hq, "team/app:1", image(t, 64<<10, 2)))
+	return hq, gd, sz, harbor
+}
+
+// watching reads an agent's server-sent events until the test ends.
+func (s *site) watching(feeds string) <-chan string {
+	s.t.Helper()
+	ctx, cancel := context.WithCancel(context.Background())
+	s.t.Cleanup(cancel)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.http+"/api/v1/watch?"+feeds, nil)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	if resp.StatusCode != http.StatusOK {
+		s.t.Fatalf("watching %s: %s", feeds, resp.Status)
+	}
+	frames := make(chan string, 1000)
+	go func() {
+		defer close(frames)
+		defer resp.Body.Close()
+		lines := bufio.NewScanner(resp.Body)
+		lines.Buffer(nil, 1<<20)
+		for lines.Scan() {
+			if data, ok := strings.CutPrefix(lines.Text(), "data: "); ok {
+				select {
+				case frames <- data:
+				case <-ctx.Done():
+					return
+				}
+			}
+		}
+	}()
+	return frames
+}
+
+// sees waits for a frame that contains all given words.
+func sees(t testing.TB, what string, frames <-chan string, words ...string) {
+	t.Helper()
+	eventually(t, what, func() error {
+		for {
+			select {
+			case f, ok := <-frames:
+				if !ok {
+					t.Fatalf("%s: the stream has ended", what)
+				}
+				plain(t, what, []byte(f))
+				if !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(f, w) }) {
+					return nil
+				}
+			default:
+				return errors.New("not yet")
+			}
+		}
+	})
+}
+
+// knowsAlone checks what an agent reports if its group has no root: what it knows itself, why there is no
+// more, and that the answer is incomplete. A push at its registry waits to be published.
+func (s *site) knowsAlone(ref, lost string) {
+	s.t.Helper()
+	eventually(s.t, s.name+" draws what it knows", func() error {
+		out, errs, code := s.says("tree", "-o", "json")
+		var tree view.Tree
+		if err := json.Unmarshal(out, &tree); err != nil {
+			return err
+		}
+		states := map[string]string{}
+		for _, m := range tree.Groups[0].Members {
+			states[m.Site] = m.State
+		}
+		if code != 1 || tree.NoRoot == "" || tree.Groups[0].State != "degraded" || states[s.name] != "degraded" || states[lost] != "unknown" {
+			return fmt.Errorf("exit %d: %s", code, out)
+		}
+		return says(string(errs), "the output shows only what this agent knows itself: group hq has no root now: ", lost)
+	})
+	out, _, code := s.says("where", ref, "-o", "json")
+	var where view.Where
+	if err := json.Unmarshal(out, &where); err != nil || code != 1 || where.NoRoot == "" {
+		s.t.Fatalf("where: %v, exit %d: %s", err, code, out)
+	}
+	for _, at := range where.Sites {
+		if want := map[bool]string{true: "delivered", false: "unknown"}[at.Site == s.name]; at.State != want {
+			s.t.Errorf("where: %s at %s, want %s", at.State, at.Site, want)
+		}
+	}
+	if _, errs, code := s.says("where", "app/none:1"); code != 1 || !strings.Contains(string(errs), "has no root now") {
+		s.t.Errorf("where of what is not here: exit %d: %s", code, errs)
+	}
+	if w := s.why(ref, s.name, func(view.Why) bool { return true }); w.State != "delivered" {
+		s.t.Errorf("why, of itself: %+v", w)
+	}
+	if w := s.why(ref, lost, func(view.Why) bool { return true }); w.Cause != "no-root" || !strings.Contains(w.Answer, "not known here") || !strings.Contains(w.Mend, "start the members of hq") {
+		s.t.Errorf("why, of another: %+v", w)
+	}
+	for _, name := range []string{"hq", lost, ref} {
+		if err := says(s.does("describe", name), "only what "+s.name+" knows itself: group hq has no root now"); err != nil {
+			s.t.Error(err)
+		}
+	}
+	sees(s.t, "the page says so", s.watching("feed=tree"), `"!limits":{"noRoot":"group hq has no root now`)
+}
+
+// fails waits until where reports that a ref failed at a site, with the given words and the time of the next
+// attempt.
+func fails(t testing.TB, hq *site, at, ref string, words ...string) {
+	t.Helper()
+	eventually(t, ref+" is said to fail at "+at, func() error {
+		var w struct {
+			Sites []struct {
+				Site, State, Reason string
+				NextAttempt         time.Time
+				Attempts            int
+			}
+		}
+		out, err := hq.ask(&w, "where", "ref", ref)
+		if err != nil {
+			return err
+		}
+		for _, s := range w.Sites {
+			if s.Site != at {
+				continue
+			}
+			waits := s.State == "failed" && !s.NextAttempt.IsZero()
+			again := s.State == "delivering" && s.NextAttempt.IsZero() // the next attempt has begun, which takes some seconds if the registry hangs
+			if !waits && !again || s.Attempts == 0 {
+				return fmt.Errorf("%+v", s)
+			}
+			return says(s.Reason, words...)
+		}
+		return fmt.Errorf("no such site: %s", out)
+	})
+}
+
+// treeSays waits until tree reports a state for a site, with a reason that contains the given words.
+func treeSays(t testing.TB, hq *site, at, state string, words ...string) {
+	t.Helper()
+	eventually(t, "tree says "+state+" of "+at, func() error {
+		var tree struct {
+			Groups []struct {
+				Members []struct{ Site, State, Reason, Error string }
+			}
+		}
+		out, err := hq.ask(&tree, "tree")
+		if err != nil {
+			return err
+		}
+		for _, g := range tree.Groups {
+			for _, m := range g.Members {
+				if m.Site != at {
+					continue
+				}
+				if m.State != state {
+					return fmt.Errorf("%+v", m)
+				}
+				return says(m.Reason+" ("+m.Error+")", words...)
+			}
+		}
+		return fmt.Errorf("no such site: %s", out)
+	})
+}
+
+type conflictDoc struct {
+	Conflicts []struct {
+		Ref, Reason string
+		Winner, Now struct {
+			Digest, Site string
+			PushedAt     time.Time
+		}
+		Loser struct{ Digest, Site string }
+	}
+}
+
+// quiet waits until all sites report a ref as delivered, so that nothing more is transferred for it.
+func (s *site) quiet(ref, digest string) {
+	s.t.Helper()
+	eventually(s.t, "all sites have "+ref, func() error {
+		sites := s.where(ref)
+		if len(sites) == 0 {
+			return fmt.Errorf("no site is known")
+		}
+		for _, w := range sites {
+			if w.State != "delivered" || w.Digest != digest {
+				return fmt.Errorf("%+v", w)
+			}
+		}
+		return nil
+	})
+}
+
+// rootOf returns the root of a site's group.
+func rootOf(t testing.TB, sites map[string]*site, ask *site) *site {
+	t.Helper()
+	var root *site
+	eventually(t, "the group has a root", func() error {
+		out, _ := ask.ctl("member", "list", "-o", "json")
+		var list struct {
+			Members []struct{ Site, Role string }
+		}
+		if err := json.Unmarshal(out, &list); err != nil {
+			return err
+		}
+		for _, m := range list.Members {
+			if m.Role == "root" {
+				root = sites[m.Site]
+				return nil
+			}
+		}
+		return fmt.Errorf("%s", out)
+	})
+	return root
+}
+
+// held waits until where reports that sites have the content of a ref and wait for its promotion.
+func (s *site) held(ref string, sites ...string) {
+	s.t.Helper()
+	eventually(s.t, "the content of "+ref+" is held", func() error {
+		states := map[string]whereSite{}
+		for _, w := range s.where(ref) {
+			states[w.Site] = w
+		}
+		for _, name := range sites {
+			if w := states[name]; w.State != "held" || w.BytesLeft != 0 {
+				return fmt.Errorf("%+v", w)
+			}
+		}
+		return nil
+	})
+}
