@@ -58,8 +58,8 @@ func newFleet(t *testing.T) *fleet {
 	f := &fleet{t: t, dir: t.TempDir(), dist: quickPackage(t, "1"), hosts: map[string]*host{}}
 	for _, name := range fleetSites {
 		h := net.systemdHost(name)
-		h.add("root/bin/fanoutd", notingProgram)
-		h.add("root/bin/fanoutctl", notingProgram)
+		h.appendFile("root/bin/fanoutd", notingProgram)
+		h.appendFile("root/bin/fanoutctl", notingProgram)
 		h.run("chmod -R +x /root/bin")
 		f.hosts[name] = h
 		f.setAddress(name, h.pid)
@@ -152,7 +152,7 @@ func (f *fleet) hasVersions(want string) {
 func (f *fleet) keptSecrets(output string) {
 	f.t.Helper()
 	text := output + f.everywhere("journalctl --output=export") + f.everywhere("cat /root/commands")
-	if err := says(text, "Invoked with", "--token-file -"); err != nil {
+	if err := checkContains(text, "Invoked with", "--token-file -"); err != nil {
 		f.t.Error("the journals or the arguments were not recorded")
 	}
 	robot := strings.TrimSpace(f.hosts["sz-a"].run("cat /etc/fanout/registry-password"))
@@ -162,7 +162,7 @@ func (f *fleet) keptSecrets(output string) {
 		}
 	}
 	tokens := f.hosts["hq-a"].run("fanoutctl token list")
-	if err := says(tokens, "hq-b", "sz-a"); err != nil {
+	if err := checkContains(tokens, "hq-b", "sz-a"); err != nil {
 		f.t.Error(err)
 	}
 	for _, word := range regexp.MustCompile(`[0-9a-f]{32}`).FindAllString(text, -1) {
@@ -180,7 +180,7 @@ func TestAnsible_Long(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t)
 	first, second := f.hosts["hq-a"], f.hosts["hq-b"]
-	synced := func() { second.prints("fanoutctl tree", "3 groups, 5 sites: 4 synced") } // and the witness
+	synced := func() { second.waitOutput("fanoutctl tree", "3 groups, 5 sites: 4 synced") } // and the witness
 
 	f.keptSecrets(f.play("install.yml -vvv --diff"))
 	synced()
@@ -192,10 +192,10 @@ func TestAnsible_Long(t *testing.T) {
 	for _, command := range []string{"fanoutctl init", "fanoutd join --service"} {
 		first.run("systemctl stop fanoutd")
 		for _, want := range []string{`"changed": true`, `"changed": false`} {
-			if err := says(first.run(command+" --site hq-a --group hq --if-missing -o json"), want); err != nil {
+			if err := checkContains(first.run(command+" --site hq-a --group hq --if-missing -o json"), want); err != nil {
 				t.Error(err)
 			}
-			first.prints("fanoutd --config /etc/fanout/fanoutd.yaml --ready", "ready")
+			first.waitOutput("fanoutd --config /etc/fanout/fanoutd.yaml --ready", "ready")
 		}
 	}
 
@@ -212,7 +212,7 @@ func TestAnsible_Long(t *testing.T) {
 	// A fault in the last site's configuration stops the upgrade before the first site.
 	older := f.dist
 	f.dist = quickPackage(t, "2")
-	f.hosts["gd-a"].add("etc/fanout/fanoutd.yaml", "misspelled: true\n")
+	f.hosts["gd-a"].appendFile("etc/fanout/fanoutd.yaml", "misspelled: true\n")
 	f.stops("upgrade.yml", "misspelled")
 	f.hasVersions("1 1 1 1 1")
 	f.hosts["gd-a"].run("sed -i /misspelled/d /etc/fanout/fanoutd.yaml")
@@ -221,7 +221,7 @@ func TestAnsible_Long(t *testing.T) {
 	// A member does not come back. No later one is touched, even if the next run leaves that member out.
 	f.play("upgrade.yml --limit sz-a,hq-a")
 	const fault = "etc/systemd/system/fanoutd.service.d/fault.conf"
-	second.add(fault, "[Service]\nExecStartPre=/bin/false\n")
+	second.appendFile(fault, "[Service]\nExecStartPre=/bin/false\n")
 	f.write("host_vars/hq-b.yml", fmt.Sprintf("{ansible_host: '%d', fanout_wait_seconds: 30}", second.pid), 0o600)
 	f.stops("upgrade.yml", "the agent does not answer")
 	f.stops("upgrade.yml --limit hq-c,gd-a -e fanout_wait_seconds=2", "the agent does not answer")

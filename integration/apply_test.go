@@ -72,7 +72,7 @@ func TestUpgrade_Apply_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	dir := released(t, "33054cca9b5379a2097c49ba45a87cc5252962eb")
+	dir := releasePrograms(t, "33054cca9b5379a2097c49ba45a87cc5252962eb")
 	old := func(s *site) { s.binary = filepath.Join(dir, "fanoutd") }
 	sites := start(t, spec{name: "hq-a", group: "hq", laid: old}, spec{name: "hq-b", group: "hq", laid: old})
 	sh := settingsShell(t, sites["hq-a"])

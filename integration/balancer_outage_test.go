@@ -69,7 +69,7 @@ func (u *balancedUsers) allow(ref, digest string) {
 // confirm runs a command that waits, after which all pulls of a ref must get a digest.
 func (u *balancedUsers) confirm(ref, digest string, command ...string) {
 	servers := u.m.a.fabric + "," + u.m.b.fabric + "," + u.m.w.fabric
-	u.m.w.does(append(command, "--server", servers, "--wait", "--skip-offline")...)
+	u.m.w.mustCtl(append(command, "--server", servers, "--wait", "--skip-offline")...)
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.confirmed[ref], u.m.expected[ref] = []string{digest}, digest
@@ -112,14 +112,14 @@ func (u *balancedUsers) outage(server string, stop, start func()) {
 		u.noticing.Lock()
 		defer u.noticing.Unlock()
 		stop()
-		u.lb.says(from, "Server masters/"+server+" is DOWN")
+		u.lb.waitLogged(from, "Server masters/"+server+" is DOWN")
 	}()
 	for range 4 {
 		u.runJob()
 	}
 	start()
 	u.runJob()
-	u.lb.says(from, "Server masters/"+server+" is UP")
+	u.lb.waitLogged(from, "Server masters/"+server+" is UP")
 	u.runJob()
 }
 
@@ -130,7 +130,7 @@ func TestEachMasterIsAwayInTurn_Long(t *testing.T) {
 	}
 	t.Parallel()
 	m, _ := startMasters(t, true)
-	m.lead(m.a)
+	m.makeRoot(m.a)
 	lb := startBalancer(t, m)
 	u := &balancedUsers{m: m, lb: lb, pusher: lb.client(1), confirmed: map[string][]string{}}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -143,6 +143,6 @@ func TestEachMasterIsAwayInTurn_Long(t *testing.T) {
 	u.outage("a", func() { m.a.kill(); m.a.own.kill() }, func() { m.a.own.start(); m.a.start() })
 	u.outage("b", func() { m.b.kill(); m.b.own.kill() }, func() { m.b.own.start(); m.b.start() })
 	u.outage("a", m.a.own.kill, m.a.own.start)
-	m.equal(m.a, m.b, m.gd)
-	m.peace()
+	m.waitServeAll(m.a, m.b, m.gd)
+	m.requireNoConflicts()
 }

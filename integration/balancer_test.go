@@ -57,7 +57,7 @@ func TestTwoMastersBehindALoadBalancer_Long(t *testing.T) {
 	}
 	pushAll(m, clients, "first")
 	pushAll(m, clients, "second")
-	m.equal(m.a, m.b, m.gd)
+	m.waitServeAll(m.a, m.b, m.gd)
 	home := map[*lbClient]string{}
 	var ofA, ofB *lbClient
 	for i, c := range clients {
@@ -68,10 +68,10 @@ func TestTwoMastersBehindALoadBalancer_Long(t *testing.T) {
 		switch home[c] = met[0]; met[0] {
 		case "masters/a":
 			ofA = c
-			m.publishedBy(m.a, fmt.Sprintf("app/client-%d:first", i))
+			m.waitPublishedBy(m.a, fmt.Sprintf("app/client-%d:first", i))
 		case "masters/b":
 			ofB = c
-			m.publishedBy(m.b, fmt.Sprintf("app/client-%d:first", i))
+			m.waitPublishedBy(m.b, fmt.Sprintf("app/client-%d:first", i))
 		}
 	}
 	if ofA == nil || ofB == nil {
@@ -87,12 +87,12 @@ func TestTwoMastersBehindALoadBalancer_Long(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	lb.says(from, "Server masters/a is DOWN")
+	lb.waitLogged(from, "Server masters/a is DOWN")
 	t.Logf("noticed %s after the agent's end", time.Since(begin).Round(time.Millisecond))
 	m.b.waitReady()
 	from = len(lb.lines(0))
 	pushAll(m, clients, "down")
-	m.equal(m.b, m.gd)
+	m.waitServeAll(m.b, m.gd)
 	for _, c := range clients {
 		if met := c.met(from); !slices.Equal(met, []string{"masters/b"}) {
 			t.Errorf("%s met %v while the agent of A was down", c.addr, met)
@@ -100,17 +100,17 @@ func TestTwoMastersBehindALoadBalancer_Long(t *testing.T) {
 	}
 
 	m.a.start()
-	lb.says(from, "Server masters/a is UP")
+	lb.waitLogged(from, "Server masters/a is UP")
 	from = len(lb.lines(0))
 	m.expected["app/early:1"] = early
 	pushAll(m, clients, "back")
-	m.equal(m.a, m.b, m.gd)
+	m.waitServeAll(m.a, m.b, m.gd)
 	for _, c := range clients {
 		if met := c.met(from); !slices.Equal(met, []string{"masters/b"}) {
 			t.Errorf("%s met %v after A had returned, which would break an upload", c.addr, met)
 		}
 	}
-	m.peace()
+	m.requireNoConflicts()
 	testNoAgentReady(m, lb, ofA)
 }
 
@@ -185,8 +185,8 @@ func testNoAgentReady(m *masters, lb *balancer, ofA *lbClient) {
 	from := len(lb.lines(0))
 	m.a.kill()
 	m.b.kill()
-	lb.says(from, "Server masters/a is DOWN")
-	lb.says(from, "Server masters/b is DOWN")
+	lb.waitLogged(from, "Server masters/a is DOWN")
+	lb.waitLogged(from, "Server masters/b is DOWN")
 	from = len(lb.lines(0))
 	digest, err := ofA.push("app/late:1")
 	if err != nil {
@@ -198,6 +198,6 @@ func testNoAgentReady(m *masters, lb *balancer, ofA *lbClient) {
 	m.expected["app/late:1"] = digest
 	m.a.start()
 	m.b.start()
-	m.equal(m.a, m.b, m.gd)
-	m.peace()
+	m.waitServeAll(m.a, m.b, m.gd)
+	m.requireNoConflicts()
 }

@@ -35,7 +35,7 @@ func TestBalancerVerifiesRegistries_Long(t *testing.T) {
 	if err := os.WriteFile(own, content, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	foreign := filepath.Join(authority(t)("--group", "hq", "--site", "hq-a"), "ca.crt")
+	foreign := filepath.Join(newAuthority(t)("--group", "hq", "--site", "hq-a"), "ca.crt")
 
 	for name, tc := range map[string]struct {
 		ca, nameA, nameB string
@@ -56,7 +56,7 @@ func TestBalancerVerifiesRegistries_Long(t *testing.T) {
 			}
 			lb := runBalancer(t, variables...)
 			for _, server := range tc.refused {
-				lb.says(0, "Server serving/"+server+" is DOWN")
+				lb.waitLogged(0, "Server serving/"+server+" is DOWN")
 			}
 			err := answersOK(registry.Client(), "https://"+lb.addr+"/v2/")
 			if wantServed := len(tc.refused) < 2; (err == nil) != wantServed {

@@ -22,13 +22,13 @@ func BenchmarkOneHop(b *testing.B) {
 	for i := 0; b.Loop(); i++ {
 		img := generatedImage(b, byte(16*i), size, layers)
 		ref := fmt.Sprintf("bench/hop:%d", i)
-		before := sites["hq-a"].cpu() + sites["gd-a"].cpu()
+		before := sites["hq-a"].cpuTime() + sites["gd-a"].cpuTime()
 		heldBytes, heldObjects := heap(bytesMetric), heap(objectsMetric)
 		digest := push(b, sites["hq-a"], ref, img)
 		begin := time.Now()
-		within(b, 10*time.Minute, "delivery", func() error { return head(b, sites["gd-a"], ref, digest) })
+		within(b, 10*time.Minute, "delivery", func() error { return checkServes(b, sites["gd-a"], ref, digest) })
 		fanout += time.Since(begin)
-		used += sites["hq-a"].cpu() + sites["gd-a"].cpu() - before
+		used += sites["hq-a"].cpuTime() + sites["gd-a"].cpuTime() - before
 		allocated, objects = allocated+heap(bytesMetric)-heldBytes, objects+heap(objectsMetric)-heldObjects
 		begin = time.Now()
 		if err := crane.Copy(sites["hq-a"].reg+"/"+ref, plain.reg+"/"+ref, crane.Insecure, crane.WithTransport(remote.DefaultTransport)); err != nil {
@@ -60,10 +60,10 @@ func BenchmarkCutThrough(b *testing.B) {
 		ref := fmt.Sprintf("bench/cut:%d", i)
 		digest := push(b, sites["hq-a"], ref, generatedImage(b, byte(50+i), size, 1))
 		begin := time.Now()
-		within(b, 10*time.Minute, "delivery to the province", func() error { return head(b, sites["gd-a"], ref, digest) })
+		within(b, 10*time.Minute, "delivery to the province", func() error { return checkServes(b, sites["gd-a"], ref, digest) })
 		province += time.Since(begin)
 		for _, city := range []string{"sz-a", "fs-a"} {
-			within(b, 10*time.Minute, "delivery to the city", func() error { return head(b, sites[city], ref, digest) })
+			within(b, 10*time.Minute, "delivery to the city", func() error { return checkServes(b, sites[city], ref, digest) })
 		}
 		cities += time.Since(begin)
 	}
@@ -82,7 +82,7 @@ func BenchmarkSmallPublish(b *testing.B) {
 		ref := fmt.Sprintf("bench/small:%d", i)
 		digest := push(b, sites["hq-a"], ref, image(b, 4<<10, 2))
 		begin := time.Now()
-		within(b, 10*time.Minute, "delivery", func() error { return head(b, sites["sz-a"], ref, digest) })
+		within(b, 10*time.Minute, "delivery", func() error { return checkServes(b, sites["sz-a"], ref, digest) })
 		took += time.Since(begin)
 	}
 	b.ReportMetric(float64(took.Milliseconds())/float64(b.N), "ms/publish")
@@ -97,8 +97,8 @@ func BenchmarkPeakMemory(b *testing.B) {
 		for i, size := range []int64{128 << 20, 512 << 20, 2 << 30} {
 			ref := fmt.Sprintf("bench/layer:%d", i)
 			digest := push(b, sites["hq-a"], ref, generatedImage(b, byte(100+i), size, 1))
-			within(b, 10*time.Minute, "delivery", func() error { return head(b, sites["sz-a"], ref, digest) })
-			peaks = append(peaks, sites["gd-a"].peak())
+			within(b, 10*time.Minute, "delivery", func() error { return checkServes(b, sites["sz-a"], ref, digest) })
+			peaks = append(peaks, sites["gd-a"].peakMemory())
 		}
 		b.ReportMetric(float64(peaks[0])/(1<<20), "MiB-at-128MiB")
 		b.ReportMetric(float64(peaks[1])/(1<<20), "MiB-at-512MiB")

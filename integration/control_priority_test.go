@@ -11,12 +11,12 @@ func TestFullLinkDelaysNoControl(t *testing.T) {
 	hq, city := sites["hq-a"], sites["gd-a"]
 	small := image(t, 64<<10, 1)
 	digest := push(t, hq, "app/web:1", small)
-	hq.quiet("app/web:1", digest)
+	hq.waitDeliveredEverywhere("app/web:1", digest)
 
 	hq.link.throttle(mib / 4) // slow, so that little crosses while a busy machine does other things
 	before := hq.link.down.Load()
 	push(t, hq, "app/big:1", image(t, 12*mib, 1))
-	hq.link.crossing(t, before, mib)
+	hq.link.waitCarried(t, before, mib)
 
 	// The proxy reads 32 KiB at a time and lets a connection send 64 KiB at once, so a few turns of that are
 	// fair. A message that waits for the image would wait for at least 3.5 MiB.
@@ -27,16 +27,16 @@ func TestFullLinkDelaysNoControl(t *testing.T) {
 	}{
 		{"a tag moves to content that is there", func() {
 			push(t, hq, "app/web:2", small)
-			shows(t, city, "app/web:2", digest)
+			waitServes(t, city, "app/web:2", digest)
 		}},
 		{"headquarters asks the city", func() {
 			// Not with fanoutctl: on a busy machine it takes time to start a program, while the link
 			// continues.
-			if out, err := hq.ask(nil, "why", "ref", "app/web:2", "site", "gd-a"); err != nil {
+			if out, err := hq.getDocument(nil, "why", "ref", "app/web:2", "site", "gd-a"); err != nil {
 				t.Errorf("why: %v: %s", err, out)
 			}
 		}},
-		{"the city says what it shows", func() { hq.quiet("app/web:2", digest) }},
+		{"the city says what it shows", func() { hq.waitDeliveredEverywhere("app/web:2", digest) }},
 	}
 	for _, step := range steps {
 		from := hq.link.down.Load()

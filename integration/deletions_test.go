@@ -31,7 +31,7 @@ func TestMassDeletionWaitsForApproval_Long(t *testing.T) {
 	showsAll := func(s *site, from int) {
 		t.Helper()
 		for i := from; i < all; i++ {
-			eventually(t, s.name+" shows "+ref(i), func() error { return head(t, s, ref(i), digest) })
+			eventually(t, s.name+" shows "+ref(i), func() error { return checkServes(t, s, ref(i), digest) })
 		}
 	}
 	showsAll(sites["gd-a"], 0)
@@ -76,14 +76,14 @@ func TestMassDeletionWaitsForApproval_Long(t *testing.T) {
 	showsAll(sites["gd-a"], 0)
 	showsAll(sites["hq-b"], 0)
 	for i := range lost {
-		if err := gone(t, hq, ref(i)); err != nil {
+		if err := checkGone(t, hq, ref(i)); err != nil {
 			t.Error(err)
 		}
 	}
 	var where struct {
 		Sites []struct{ Site, State, Reason string }
 	}
-	sites["hq-c"].document(&where, "where", ref(0))
+	sites["hq-c"].ctlJSON(&where, "where", ref(0))
 	for _, s := range where.Sites {
 		if (s.State == "held") != (s.Site == "hq-a") || s.Site == "hq-a" && !strings.Contains(s.Reason, "deletions list") {
 			t.Errorf("where says %+v", s)
@@ -99,19 +99,19 @@ func TestMassDeletionWaitsForApproval_Long(t *testing.T) {
 	for i := 1; i <= 10; i++ {
 		allowed = append(allowed, ref(i))
 	}
-	sites["hq-c"].document(&resolved, allowed...)
+	sites["hq-c"].ctlJSON(&resolved, allowed...)
 	if resolved.Settled != 10 || resolved.Changed != 0 {
 		t.Errorf("allow said %+v", resolved)
 	}
 	for i := 1; i <= 10; i++ {
 		for _, s := range []string{"hq-b", "gd-a"} {
-			eventually(t, ref(i)+" goes at "+s, func() error { return gone(t, sites[s], ref(i)) })
+			eventually(t, ref(i)+" goes at "+s, func() error { return checkGone(t, sites[s], ref(i)) })
 		}
 	}
 	held(lost - 11)
 	showsAll(sites["gd-a"], 11)
 	// The other tags are restored.
-	sites["hq-b"].document(&resolved, "deletions", "restore", "--all")
+	sites["hq-b"].ctlJSON(&resolved, "deletions", "restore", "--all")
 	if resolved.Settled != lost-11 {
 		t.Errorf("restore said %+v", resolved)
 	}
@@ -120,7 +120,7 @@ func TestMassDeletionWaitsForApproval_Long(t *testing.T) {
 	showsAll(sites["gd-a"], 11)
 	eventually(t, "nothing waits", func() error {
 		var d deletions
-		if hq.document(&d, "deletions"); len(d.Deletions) > 0 {
+		if hq.ctlJSON(&d, "deletions"); len(d.Deletions) > 0 {
 			return fmt.Errorf("%+v", d)
 		}
 		return nil
@@ -133,9 +133,9 @@ func TestMassDeletionWaitsForApproval_Long(t *testing.T) {
 	hq.waitReady()
 	held(39)
 	showsAll(sites["gd-a"], 11)
-	hq.document(&resolved, "deletions", "allow", "--all")
+	hq.ctlJSON(&resolved, "deletions", "allow", "--all")
 	for i := 11; i < 50; i++ {
-		eventually(t, ref(i)+" goes", func() error { return gone(t, sites["gd-a"], ref(i)) })
+		eventually(t, ref(i)+" goes", func() error { return checkGone(t, sites["gd-a"], ref(i)) })
 	}
 	showsAll(sites["gd-a"], 50)
 	showsAll(hq, 50)
@@ -157,7 +157,7 @@ func TestDeletionsOfARemovedSite(t *testing.T) {
 		digest = push(t, hq, ref(i), img)
 	}
 	for i := range all {
-		shows(t, sites["hq-b"], ref(i), digest)
+		waitServes(t, sites["hq-b"], ref(i), digest)
 	}
 	for i := range all {
 		if err := remote.Delete(reference(t, hq, ref(i))); err != nil {
@@ -166,10 +166,10 @@ func TestDeletionsOfARemovedSite(t *testing.T) {
 	}
 	var d deletions
 	eventually(t, "the deletions are held", func() error { // the first may be published before the others are noticed
-		sites["hq-b"].document(&d, "deletions", "list")
+		sites["hq-b"].ctlJSON(&d, "deletions", "list")
 		left := 0
 		for i := range all {
-			if gone(t, sites["hq-b"], ref(i)) != nil {
+			if checkGone(t, sites["hq-b"], ref(i)) != nil {
 				left++
 			}
 		}
@@ -180,10 +180,10 @@ func TestDeletionsOfARemovedSite(t *testing.T) {
 	})
 	held := d.Deletions[0].Ref
 	hq.kill()
-	sites["hq-b"].does("member", "remove", "hq-a")
+	sites["hq-b"].mustCtl("member", "remove", "hq-a")
 	d = deletions{}
-	if sites["hq-w"].document(&d, "deletions", "list"); len(d.Deletions) > 0 {
+	if sites["hq-w"].ctlJSON(&d, "deletions", "list"); len(d.Deletions) > 0 {
 		t.Errorf("still listed: %+v", d)
 	}
-	shows(t, sites["hq-b"], held, digest)
+	waitServes(t, sites["hq-b"], held, digest)
 }

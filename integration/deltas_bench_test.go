@@ -221,14 +221,14 @@ func BenchmarkDeltaMemory(b *testing.B) {
 			}
 			ref := fmt.Sprintf("bench/model:%d", version)
 			digest := push(b, hq, ref, img)
-			within(b, 20*time.Minute, "delivery", func() error { return head(b, gd, ref, digest) })
+			within(b, 20*time.Minute, "delivery", func() error { return checkServes(b, gd, ref, digest) })
 		}
 		if gd.metric(`fanout_delta_layers_total{result="rebuilt"}`) != 1 {
 			b.Fatal("the layer did not come as a delta")
 		}
 		b.ReportMetric(gd.metric(`fanout_transfer_link_bytes_total{reason="delta"}`)/(1<<20), "MiB-delta")
-		b.ReportMetric(float64(hq.peak())/(1<<20), "MiB-maker")
-		b.ReportMetric(float64(gd.peak())/(1<<20), "MiB-receiver")
+		b.ReportMetric(float64(hq.peakMemory())/(1<<20), "MiB-maker")
+		b.ReportMetric(float64(gd.peakMemory())/(1<<20), "MiB-receiver")
 	}
 }
 

@@ -178,7 +178,7 @@ func TestDemoTellsItsStory_Long(t *testing.T) {
 
 	last := d.sites[8]
 	digest := pushPlainly(t, &site{reg: d.sites[0].Registry}, "my/app:1.0")
-	shows(t, &site{t: t, name: last.Name, reg: last.Registry, fabric: last.Fabric, http: last.HTTP}, "my/app:1.0", digest)
+	waitServes(t, &site{t: t, name: last.Name, reg: last.Registry, fabric: last.Fabric, http: last.HTTP}, "my/app:1.0", digest)
 	commands := regexp.MustCompile(`(?m)^  /\S*/fanoutctl (.*\\\n)*.*`).FindAllString(d.said, -1)
 	if len(commands) != 4 {
 		t.Errorf("the demo suggests %q", commands)
@@ -220,8 +220,8 @@ func TestDemoKeepsItsState_Long(t *testing.T) {
 	hq := &site{t: t, name: sites[0].Name, reg: sites[0].Registry, fabric: sites[0].Fabric, http: sites[0].HTTP}
 	last := &site{t: t, name: sites[8].Name, reg: sites[8].Registry, fabric: sites[8].Fabric, http: sites[8].HTTP}
 	digest, other := pushPlainly(t, hq, "my/app:1.0"), pushPlainly(t, hq, "demo/hello:1.0")
-	shows(t, last, "my/app:1.0", digest)
-	shows(t, last, "demo/hello:1.0", other)
+	waitServes(t, last, "my/app:1.0", digest)
+	waitServes(t, last, "demo/hello:1.0", other)
 	first.stop()
 	again := runDemo(t, home, "--dir", dir, "--story")
 	defer again.stop()
@@ -229,8 +229,8 @@ func TestDemoKeepsItsState_Long(t *testing.T) {
 	if again.sites[0].Registry != sites[0].Registry {
 		t.Errorf("the addresses moved: %v, then %v", sites[0], again.sites[0])
 	}
-	shows(t, last, "my/app:1.0", digest)
-	shows(t, last, "demo/hello:1.0", other) // the demo has not overwritten it at its second start
+	waitServes(t, last, "my/app:1.0", digest)
+	waitServes(t, last, "demo/hello:1.0", other) // the demo has not overwritten it at its second start
 	if d, err := crane.Digest(hq.reg + "/demo/hello:1.0"); err != nil || d != other {
 		t.Errorf("headquarters shows %s, %v, under the sample's name; want %s", d, err, other)
 	}

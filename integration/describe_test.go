@@ -14,13 +14,13 @@ import (
 func TestDescribe(t *testing.T) {
 	t.Parallel()
 	hq, gd, _, _ := whyFabric(t)
-	gd.why("team/app:1", "sz-a", causedBy("quota"))
+	gd.waitWhy("team/app:1", "sz-a", causedBy("quota"))
 
 	// seen checks what an agent above the city reports about it.
 	seen := func(at *site) {
 		t.Helper()
 		eventually(t, at.name+" describes the city", func() error {
-			d, err := asks[view.Describe](at, "describe", "sz-a")
+			d, err := ctlTextAndJSON[view.Describe](at, "describe", "sz-a")
 			switch {
 			case err != nil:
 				return err
@@ -36,7 +36,7 @@ func TestDescribe(t *testing.T) {
 			return nil
 		})
 		eventually(t, at.name+" describes the ref", func() error {
-			d, err := asks[view.Describe](at, "describe", "ref/team/app:1")
+			d, err := ctlTextAndJSON[view.Describe](at, "describe", "ref/team/app:1")
 			switch {
 			case err != nil:
 				return err
@@ -56,7 +56,7 @@ func TestDescribe(t *testing.T) {
 			return nil
 		})
 		eventually(t, at.name+" describes the city's group", func() error {
-			d, err := asks[view.Describe](at, "describe", "hq/gd/sz")
+			d, err := ctlTextAndJSON[view.Describe](at, "describe", "hq/gd/sz")
 			switch {
 			case err != nil:
 				return err
@@ -76,7 +76,7 @@ func TestDescribe(t *testing.T) {
 	}
 	seen(hq)
 	seen(gd)
-	if _, errs, code := hq.says("describe", "team/ap:1"); code != 1 || !strings.Contains(string(errs), "similar names: team/app:1") {
+	if _, errs, code := hq.ctlWithStderr("describe", "team/ap:1"); code != 1 || !strings.Contains(string(errs), "similar names: team/app:1") {
 		t.Errorf("of nothing that there is: exit %d: %s", code, errs)
 	}
 
@@ -87,8 +87,8 @@ func TestDescribe(t *testing.T) {
 	hq.link.harm.Store(&cut)
 	eventually(t, "that it can't be asked", func() error { return news.has("NotAsked", "gd") })
 	eventually(t, "the province is alone", func() error {
-		out, _ := gd.ask(nil, "events")
-		return says(string(out), `"Detached"`)
+		out, _ := gd.getDocument(nil, "events")
+		return checkContains(string(out), `"Detached"`)
 	})
 	hq.link.harm.Store(nil)
 	eventually(t, "what happened meanwhile", func() error { return news.has("Detached", "attached to no parent") })
@@ -97,7 +97,7 @@ func TestDescribe(t *testing.T) {
 	hq.kill()
 	seen(gd)
 	eventually(t, "the province says that it is alone", func() error {
-		d, err := asks[view.Describe](gd, "describe", "hq/gd")
+		d, err := ctlTextAndJSON[view.Describe](gd, "describe", "hq/gd")
 		if err != nil || d.Group == nil || d.Group.DetachedSince == nil || len(d.Notes) == 0 {
 			return fmt.Errorf("%v: %+v", err, d)
 		}

@@ -23,7 +23,7 @@ func waits(t testing.TB, hq *site, at, ref string, words ...string) {
 	eventually(t, ref+" is said to wait at "+at, func() error {
 		for _, w := range hq.where(ref) {
 			if w.Site == at && w.State == "waiting" {
-				return says(w.Reason, words...)
+				return checkContains(w.Reason, words...)
 			}
 		}
 		return fmt.Errorf("%+v", hq.where(ref))
@@ -47,37 +47,37 @@ func TestFullDisk_Long(t *testing.T) {
 			}
 			sites := start(t, spec{name: "hq-a", group: "hq"}, gd, spec{name: "sz-a", group: "hq/gd/sz"}, spec{name: "hn-a", group: "hq/hn"})
 			hq := sites["hq-a"]
-			hq.quiet("app/first:1", push(t, hq, "app/first:1", image(t, 64<<10, 1)))
+			hq.waitDeliveredEverywhere("app/first:1", push(t, hq, "app/first:1", image(t, 64<<10, 1)))
 
 			half := ""
 			if embedded { // the image would take the reserve
 				disk.fill(t, 3<<20)
 				half = push(t, hq, "app/half:1", image(t, 2<<20, 1))
-				fails(t, hq, "gd-a", "app/half:1", noRoom)
-				treeSays(t, hq, "gd-a", "degraded", noRoom, "next attempt")
+				waitRefFailed(t, hq, "gd-a", "app/half:1", noRoom)
+				waitSiteState(t, hq, "gd-a", "degraded", noRoom, "next attempt")
 			}
 			disk.fill(t, 0)
 			web := push(t, hq, "app/web:1", image(t, 2<<20, 2))
 			if embedded { // the tree still reports the first ref
-				fails(t, hq, "gd-a", "app/web:1")
+				waitRefFailed(t, hq, "gd-a", "app/web:1")
 			} else {
-				fails(t, hq, "gd-a", "app/web:1", fullDisk)
-				treeSays(t, hq, "gd-a", "degraded", fullDisk)
+				waitRefFailed(t, hq, "gd-a", "app/web:1", fullDisk)
+				waitSiteState(t, hq, "gd-a", "degraded", fullDisk)
 			}
-			shows(t, sites["hn-a"], "app/web:1", web)
+			waitServes(t, sites["hn-a"], "app/web:1", web)
 
-			many, last := tags(t, hq, "app/many", 300)
-			treeSays(t, hq, "gd-a", "degraded", "raft log: ", fullDisk, "every second")
+			many, last := pushManyTags(t, hq, "app/many", 300)
+			waitSiteState(t, hq, "gd-a", "degraded", "raft log: ", fullDisk, "every second")
 			waits(t, hq, "gd-a", last, "raft log: ", "the disk of the agent is full", "every second")
-			shows(t, sites["hn-a"], last, many)
-			sites["gd-a"].alive()
+			waitServes(t, sites["hn-a"], last, many)
+			sites["gd-a"].waitAlive()
 
 			// An agent that is killed now starts again on the full disk. It can lead its group if its raft
 			// log has free pages for a new term. Otherwise it waits for free space.
 			sites["gd-a"].kill()
 			before := sites["gd-a"].log.Len()
 			sites["gd-a"].start()
-			sites["gd-a"].alive()
+			sites["gd-a"].waitAlive()
 			eventually(t, "it is back, or waits for free space", func() error {
 				sites["gd-a"].mu.Lock()
 				log := sites["gd-a"].log.String()[before:]
@@ -85,18 +85,18 @@ func TestFullDisk_Long(t *testing.T) {
 				if strings.Contains(log, "the raft log can't be written") {
 					return nil
 				}
-				out, err := hq.ask(nil, "tree")
-				return errors.Join(err, says(string(out), fullDisk))
+				out, err := hq.getDocument(nil, "tree")
+				return errors.Join(err, checkContains(string(out), fullDisk))
 			})
 
 			disk.empty(t)
-			hq.quiet("app/web:1", web)
+			hq.waitDeliveredEverywhere("app/web:1", web)
 			if embedded {
-				hq.quiet("app/half:1", half)
+				hq.waitDeliveredEverywhere("app/half:1", half)
 			}
-			hq.quiet(last, many)
-			treeSays(t, hq, "gd-a", "synced")
-			treeSays(t, hq, "sz-a", "synced")
+			hq.waitDeliveredEverywhere(last, many)
+			waitSiteState(t, hq, "gd-a", "synced")
+			waitSiteState(t, hq, "sz-a", "synced")
 		})
 	}
 }
@@ -129,19 +129,19 @@ func TestFullRaftDisk_Long(t *testing.T) {
 			if full == "follower" {
 				victim, at = other, root
 			}
-			at.quiet("app/first:1", push(t, at, "app/first:1", image(t, 64<<10, 1)))
+			at.waitDeliveredEverywhere("app/first:1", push(t, at, "app/first:1", image(t, 64<<10, 1)))
 			disks[victim.name].fill(t, 0)
-			many, last := tags(t, at, "app/many", 300)
-			shows(t, sites["gd-a"], last, many)
-			treeSays(t, at, victim.name, "degraded", "raft log: ", fullDisk, "every second")
-			victim.alive()
+			many, last := pushManyTags(t, at, "app/many", 300)
+			waitServes(t, sites["gd-a"], last, many)
+			waitSiteState(t, at, victim.name, "degraded", "raft log: ", fullDisk, "every second")
+			victim.waitAlive()
 			if now := rootOf(t, sites, at); now == victim {
 				t.Error("the member with the full disk is the root")
 			}
 			disks[victim.name].empty(t)
-			at.quiet(last, many)
-			shows(t, victim, last, many)
-			treeSays(t, at, victim.name, "synced")
+			at.waitDeliveredEverywhere(last, many)
+			waitServes(t, victim, last, many)
+			waitSiteState(t, at, victim.name, "synced")
 		})
 	}
 }
@@ -168,7 +168,7 @@ func TestFullRaftDiskAlone_Long(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	shows(t, sites["gd-a"], "app/many:0", digest.String())
+	waitServes(t, sites["gd-a"], "app/many:0", digest.String())
 	disk.fill(t, 0)
 	last := ""
 	for i := range 300 {
@@ -177,14 +177,14 @@ func TestFullRaftDiskAlone_Long(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	treeSays(t, hq, "hq-a", "degraded", "raft log: ", fullDisk, "every second")
+	waitSiteState(t, hq, "hq-a", "degraded", "raft log: ", fullDisk, "every second")
 	if out, code := hq.ctl("publish", last, "--timeout", "2s"); code == 0 {
 		t.Errorf("a publish on the full disk is acknowledged: %s", out)
 	}
-	hq.alive()
+	hq.waitAlive()
 	disk.empty(t)
 	for i := range 300 {
-		shows(t, sites["gd-a"], fmt.Sprintf("app/many:%d", i), digest.String())
+		waitServes(t, sites["gd-a"], fmt.Sprintf("app/many:%d", i), digest.String())
 	}
-	treeSays(t, hq, "hq-a", "synced")
+	waitSiteState(t, hq, "hq-a", "synced")
 }

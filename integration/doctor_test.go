@@ -30,7 +30,7 @@ func TestDoctor(t *testing.T) {
 		if all, code = hq.doctor(); code != 1 || len(all) != 2 {
 			return fmt.Errorf("exit %d: %v", code, all)
 		}
-		return errors.Join(all["hq-a"]["clock of hq-b"].is("ok"), all["hq-b"]["clock of hq-a"].is("ok"))
+		return errors.Join(all["hq-a"]["clock of hq-b"].checkState("ok"), all["hq-b"]["clock of hq-a"].checkState("ok"))
 	})
 	for _, name := range []string{"fabric.advertise " + hq.fabric, "raft port of hq-b", "registry", "registry: push a blob", "registry: push a manifest", "registry: read", "registry: list tags", "registry: list repositories", "registry: delete a tag",
 		"configuration", "group's settings", "membership", "certificate", "disk"} {
@@ -38,13 +38,13 @@ func TestDoctor(t *testing.T) {
 		if c := all["hq-a"][name]; name == "disk" && c.State == "warn" {
 			want = "warn" // the machine's disk may be smaller than the spool's limit
 		}
-		if err := all["hq-a"][name].is(want); err != nil {
+		if err := all["hq-a"][name].checkState(want); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 	if err := errors.Join(
-		all["hq-a"]["quorum"].is("warn", "two members", "while either is down, nothing is published", "witness"),
-		all["hq-b"]["registry: push a blob"].is("fail", "create project fanout"),
+		all["hq-a"]["quorum"].checkState("warn", "two members", "while either is down, nothing is published", "witness"),
+		all["hq-b"]["registry: push a blob"].checkState("fail", "create project fanout"),
 	); err != nil {
 		t.Error(err)
 	}
@@ -59,8 +59,8 @@ func TestDoctor(t *testing.T) {
 
 	all, code = sites["gd-a"].doctor()
 	if err := errors.Join(
-		all["gd-a"]["registry: delete a tag"].is("warn", "enable deletion"), all["gd-a"]["parent"].is("ok", "hq"),
-		all["gd-a"]["parent at "+hq.fabric].is("ok", "hq-a of hq answers"), all["gd-a"]["quorum"].is("ok", "one member"),
+		all["gd-a"]["registry: delete a tag"].checkState("warn", "enable deletion"), all["gd-a"]["parent"].checkState("ok", "hq"),
+		all["gd-a"]["parent at "+hq.fabric].checkState("ok", "hq-a of hq answers"), all["gd-a"]["quorum"].checkState("ok", "one member"),
 	); err != nil || code != 0 {
 		t.Errorf("exit %d: %v", code, err)
 	}
@@ -68,8 +68,8 @@ func TestDoctor(t *testing.T) {
 		t.Errorf("exit %d: %v", code, all)
 	}
 	all, _ = sites["sz-a"].doctor()
-	if err := errors.Join(all["sz-a"]["parent at "+sites["sz-a"].fabric].is("warn", "this agent itself", "remove the address from fabric.parents"),
-		all["sz-a"]["parent at "+sites["gd-a"].fabric].is("ok", "gd-a of hq/gd answers")); err != nil {
+	if err := errors.Join(all["sz-a"]["parent at "+sites["sz-a"].fabric].checkState("warn", "this agent itself", "remove the address from fabric.parents"),
+		all["sz-a"]["parent at "+sites["gd-a"].fabric].checkState("ok", "gd-a of hq/gd answers")); err != nil {
 		t.Error(err)
 	}
 	if tags, err := remote.List(repository(t, sites["sz-a"], "fanout/doctor")); err == nil && len(tags) > 0 {
@@ -82,12 +82,12 @@ func TestDoctor(t *testing.T) {
 		if code != 1 {
 			return fmt.Errorf("exit %d", code)
 		}
-		return errors.Join(all["hq-b"]["agent"].is("fail", "can't be asked", "lost its majority for good"), all["hq-a"]["clock of hq-b"].is("fail"),
-			all["hq-a"]["raft port of hq-b"].is("fail", "can't be reached from here", "refused", "start the agent of hq-b"),
-			all["hq-a"]["quorum"].is("fail", "no root", "2 must be up"))
+		return errors.Join(all["hq-b"]["agent"].checkState("fail", "can't be asked", "lost its majority for good"), all["hq-a"]["clock of hq-b"].checkState("fail"),
+			all["hq-a"]["raft port of hq-b"].checkState("fail", "can't be reached from here", "refused", "start the agent of hq-b"),
+			all["hq-a"]["quorum"].checkState("fail", "no root", "2 must be up"))
 	})
 	all, _ = sites["gd-a"].doctor()
-	if err := all["gd-a"]["parent at "+sites["hq-b"].fabric].is("warn", "does not answer", "fabric.parents"); err != nil {
+	if err := all["gd-a"]["parent at "+sites["hq-b"].fabric].checkState("warn", "does not answer", "fabric.parents"); err != nil {
 		t.Error(err)
 	}
 }
@@ -100,7 +100,7 @@ func TestDamagedElsewhere(t *testing.T) {
 	hq, gd := sites["hq-a"], sites["gd-a"]
 	img := image(t, 20<<10, 1)
 	digest := push(t, hq, "app/web:1", img)
-	hq.quiet("app/web:1", digest)
+	hq.waitDeliveredEverywhere("app/web:1", digest)
 	m, err := img.Manifest()
 	if err != nil {
 		t.Fatal(err)
@@ -108,18 +108,18 @@ func TestDamagedElsewhere(t *testing.T) {
 	layer := m.Layers[0].Digest.String()
 	// Its directory has the same layout as that of an embedded registry.
 	gd.registryDir = gd.own.Dir
-	gd.flip(layer)
+	gd.flipBit(layer)
 	v, code := gd.verify("gd-a", "gd-a", "--deep", "--repair")
 	i := slices.IndexFunc(v.Differences, func(d verifiedDifference) bool { return d.Digest == layer && d.Kind == "wrong-bytes" })
-	if code != 4 || i < 0 || says(v.Differences[i].Reason, "remove the file blobs/sha256/"+layer[7:9]+"/"+layer[7:]+"/data") != nil {
+	if code != 4 || i < 0 || checkContains(v.Differences[i].Reason, "remove the file blobs/sha256/"+layer[7:9]+"/"+layer[7:]+"/data") != nil {
 		t.Fatalf("exit %d: %+v", code, v)
 	}
-	gd.lose(layer)
+	gd.removeContent(layer)
 	if v, code := gd.verify("gd-a", "gd-a", "--deep", "--repair"); code != 0 || v.Repaired != 1 {
 		t.Fatalf("exit %d: %+v", code, v)
 	}
-	if err := gd.intact(layer); err != nil {
+	if err := gd.checkStored(layer); err != nil {
 		t.Error(err)
 	}
-	shows(t, gd, "app/web:1", digest)
+	waitServes(t, gd, "app/web:1", digest)
 }

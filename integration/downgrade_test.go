@@ -19,7 +19,7 @@ func TestDowngrade_Long(t *testing.T) {
 		{"0.4.0", "33054cca9b5379a2097c49ba45a87cc5252962eb"},
 	} {
 		t.Run(release.version, func(t *testing.T) {
-			old := released(t, release.commit)
+			old := releasePrograms(t, release.commit)
 			o := installRelease(t, old)
 			var tags []string
 			delivers := func(tag string) {
@@ -30,7 +30,7 @@ func TestDowngrade_Long(t *testing.T) {
 				for _, tag := range tags {
 					o.ctl("hq-a", "fanoutctl images", "team/app:"+tag)
 					for site := range o.sites {
-						o.shows(site, tag, true)
+						o.waitServes(site, tag, true)
 					}
 				}
 			}

@@ -25,9 +25,9 @@ func TestDrift(t *testing.T) {
 	hq := sites["hq-a"]
 	provinces := []*site{sites["re-a"], sites["rp-a"], sites["ac-a"]}
 	goes := push(t, hq, "app/web:goes", image(t, 1<<14, 1)) // the older one, since the newest image is put back
-	hq.quiet("app/web:goes", goes)
+	hq.waitDeliveredEverywhere("app/web:goes", goes)
 	changes := push(t, hq, "app/web:changes", image(t, 1<<14, 1))
-	hq.quiet("app/web:changes", changes)
+	hq.waitDeliveredEverywhere("app/web:changes", changes)
 	other, foreign := map[*site]string{}, map[*site]string{}
 	for _, s := range provinces {
 		other[s] = push(t, s, "app/web:changes", image(t, 1<<14, 1))
@@ -37,20 +37,20 @@ func TestDrift(t *testing.T) {
 		}
 	}
 
-	refState(t, hq, "app/web:changes", "rp-a", "drifted", "changed here")
-	refState(t, hq, "app/web:goes", "rp-a", "drifted", "deleted here")
-	treeSays(t, hq, "rp-a", "degraded", "2 refs differ")
-	refState(t, hq, "app/web:changes", "ac-a", "accepted", "changed here")
-	refState(t, hq, "app/web:goes", "ac-a", "accepted", "deleted here")
+	waitRefState(t, hq, "app/web:changes", "rp-a", "drifted", "changed here")
+	waitRefState(t, hq, "app/web:goes", "rp-a", "drifted", "deleted here")
+	waitSiteState(t, hq, "rp-a", "degraded", "2 refs differ")
+	waitRefState(t, hq, "app/web:changes", "ac-a", "accepted", "changed here")
+	waitRefState(t, hq, "app/web:goes", "ac-a", "accepted", "deleted here")
 	if v, code := hq.verify("ac-a", "ac-a"); code != 0 || v.State != "accepted" || len(v.Differences) != 2 {
 		t.Errorf("verify where differences are accepted: exit %d, %+v", code, v)
 	}
 	if v, code := hq.verify("rp-a", "rp-a"); code != 4 || v.State != "different" {
 		t.Errorf("verify where differences are reported: exit %d, %+v", code, v)
 	}
-	treeSays(t, hq, "ac-a", "synced")
+	waitSiteState(t, hq, "ac-a", "synced")
 	eventually(t, "nothing is left to do where differences are accepted", func() error {
-		tree, err := asks[view.Tree](hq, "tree")
+		tree, err := ctlTextAndJSON[view.Tree](hq, "tree")
 		if err != nil {
 			return err
 		}
@@ -63,14 +63,14 @@ func TestDrift(t *testing.T) {
 		}
 		return fmt.Errorf("%+v", tree.Groups)
 	})
-	refState(t, hq, "app/web:changes", "re-a", "delivered")
-	refState(t, hq, "app/web:goes", "re-a", "delivered")
-	treeSays(t, hq, "re-a", "synced")
-	shows(t, sites["re-a"], "app/web:changes", changes)
-	shows(t, sites["re-a"], "app/web:goes", goes)
+	waitRefState(t, hq, "app/web:changes", "re-a", "delivered")
+	waitRefState(t, hq, "app/web:goes", "re-a", "delivered")
+	waitSiteState(t, hq, "re-a", "synced")
+	waitServes(t, sites["re-a"], "app/web:changes", changes)
+	waitServes(t, sites["re-a"], "app/web:goes", goes)
 	for _, s := range provinces[1:] {
-		shows(t, s, "app/web:changes", other[s])
-		if err := gone(t, s, "app/web:goes"); err != nil {
+		waitServes(t, s, "app/web:changes", other[s])
+		if err := checkGone(t, s, "app/web:goes"); err != nil {
 			t.Error(err)
 		}
 		for _, w := range hq.where("app/web:changes") {
@@ -99,18 +99,18 @@ func TestDrift(t *testing.T) {
 		t.Fatal(err)
 	}
 	push(t, sites["rp-a"], "app/web:changes", img)
-	refState(t, hq, "app/web:changes", "rp-a", "delivered")
-	treeSays(t, hq, "rp-a", "degraded", "app/web:goes differs: ", "deleted")
+	waitRefState(t, hq, "app/web:changes", "rp-a", "delivered")
+	waitSiteState(t, hq, "rp-a", "degraded", "app/web:goes differs: ", "deleted")
 
 	// The next push is delivered everywhere.
 	for _, ref := range []string{"app/web:changes", "app/web:goes"} {
-		hq.quiet(ref, push(t, hq, ref, image(t, 1<<14, 1)))
+		hq.waitDeliveredEverywhere(ref, push(t, hq, ref, image(t, 1<<14, 1)))
 	}
 	for _, s := range provinces {
-		shows(t, s, "local/x:1", foreign[s])
-		treeSays(t, hq, s.name, "synced")
+		waitServes(t, s, "local/x:1", foreign[s])
+		waitSiteState(t, hq, s.name, "synced")
 	}
-	if err := gone(t, hq, "local/x:1"); err != nil {
+	if err := checkGone(t, hq, "local/x:1"); err != nil {
 		t.Error(err)
 	}
 }

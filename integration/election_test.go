@@ -14,7 +14,7 @@ func TestElection(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "hq-b", group: "hq"}, spec{name: "hq-c", group: "hq"})
 	var root, other *site
 	eventually(t, "a root", func() error {
-		tree, err := asks[view.Tree](sites["hq-a"], "tree")
+		tree, err := ctlTextAndJSON[view.Tree](sites["hq-a"], "tree")
 		if err == nil && (tree.NoRoot != "" || sites[tree.Groups[0].Root] == nil) {
 			err = fmt.Errorf("%+v", tree)
 		}
@@ -25,16 +25,16 @@ func TestElection(t *testing.T) {
 	})
 	digest := push(t, root, "app/web:1", image(t, 1<<10, 1))
 	for _, s := range sites {
-		eventually(t, s.name+" has the image", func() error { return head(t, s, "app/web:1", digest) })
+		eventually(t, s.name+" has the image", func() error { return checkServes(t, s, "app/web:1", digest) })
 		if s != root {
 			other = s
 		}
 	}
 	root.kill()
-	if _, errs, code := other.says("promote", "app/web:1@"+digest, "--as", "live", "--yes"); code != 0 {
+	if _, errs, code := other.ctlWithStderr("promote", "app/web:1@"+digest, "--as", "live", "--yes"); code != 0 {
 		t.Errorf("promote: exit %d: %s", code, errs)
 	}
-	if out, errs, code := other.says("why", "app/web:1", other.name); code != 0 || !strings.Contains(string(out), "is at "+other.name) {
+	if out, errs, code := other.ctlWithStderr("why", "app/web:1", other.name); code != 0 || !strings.Contains(string(out), "is at "+other.name) {
 		t.Errorf("why: exit %d: %s%s", code, out, errs)
 	}
 }

@@ -31,12 +31,12 @@ import (
 // ctl runs fanoutctl against a site.
 func (s *site) ctl(args ...string) ([]byte, int) {
 	s.t.Helper()
-	out, _, code := s.says(args...)
+	out, _, code := s.ctlWithStderr(args...)
 	return out, code
 }
 
-// says is like ctl, and also returns what fanoutctl wrote to stderr.
-func (s *site) says(args ...string) (stdout, stderr []byte, code int) {
+// ctlWithStderr is like ctl, and also returns what fanoutctl wrote to stderr.
+func (s *site) ctlWithStderr(args ...string) (stdout, stderr []byte, code int) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
 	defer cancel()
@@ -53,10 +53,10 @@ func (s *site) says(args ...string) (stdout, stderr []byte, code int) {
 	return out, errs.Bytes(), cmd.ProcessState.ExitCode()
 }
 
-// ask reads a document of the agent's HTTP API into doc, unless doc is nil, and returns its text. fanoutctl
+// getDocument reads a document of the agent's HTTP API into doc, unless doc is nil, and returns its text. fanoutctl
 // prints the same document with -o json, but needs a process, which makes polling expensive. Like fanoutctl,
 // ask fails if the agent's group has no root, but still reads the document. query has names and values.
-func (s *site) ask(doc any, path string, query ...string) ([]byte, error) {
+func (s *site) getDocument(doc any, path string, query ...string) ([]byte, error) {
 	s.t.Helper()
 	values := url.Values{}
 	for i := 0; i+1 < len(query); i += 2 {
@@ -105,7 +105,7 @@ type typist struct {
 	read chan struct{}
 }
 
-func (s *site) keyboard(args ...string) *typist {
+func (s *site) ctlInTerminal(args ...string) *typist {
 	s.t.Helper()
 	return atTerminal(s.t.(*testing.T), exec.Command(filepath.Join(binaries, "fanoutctl"), append([]string{"--server", s.fabric}, args...)...))
 }
@@ -146,17 +146,17 @@ func (k *typist) screen() string {
 	return k.seen.String()
 }
 
-// types waits for a question, and types the answer.
-func (k *typist) types(question, answer string) {
+// answer waits for a question, and types the answer.
+func (k *typist) answer(question, answer string) {
 	k.t.Helper()
-	eventually(k.t, "it asks", func() error { return says(k.screen(), question) })
+	eventually(k.t, "it asks", func() error { return checkContains(k.screen(), question) })
 	if _, err := io.WriteString(k.tty, answer); err != nil {
 		k.t.Fatal(err)
 	}
 }
 
-// hides waits until the terminal does not show what is typed.
-func (k *typist) hides() {
+// waitNoEcho waits until the terminal does not show what is typed.
+func (k *typist) waitNoEcho() {
 	k.t.Helper()
 	eventually(k.t, "the terminal shows nothing that is typed", func() error {
 		stty := exec.Command("stty", "-a")
@@ -165,14 +165,14 @@ func (k *typist) hides() {
 		if err != nil {
 			return err
 		}
-		return says(string(out), " -echo ")
+		return checkContains(string(out), " -echo ")
 	})
 }
 
-// asked waits for a question, types the answer, and returns everything that was shown, with the exit code.
-func (k *typist) asked(question, answer string) (string, int) {
+// answerAndWait waits for a question, types the answer, and returns everything that was shown, with the exit code.
+func (k *typist) answerAndWait(question, answer string) (string, int) {
 	k.t.Helper()
-	k.types(question, answer)
+	k.answer(question, answer)
 	eventually(k.t, "it ends", func() error {
 		select {
 		case <-k.read:
@@ -185,8 +185,8 @@ func (k *typist) asked(question, answer string) (string, int) {
 	return k.screen(), k.cmd.ProcessState.ExitCode()
 }
 
-// confirmed says yes to each question, and returns everything that was shown, with the exit code.
-func (k *typist) confirmed() (string, int) {
+// confirmAll says yes to each question, and returns everything that was shown, with the exit code.
+func (k *typist) confirmAll() (string, int) {
 	k.t.Helper()
 	answers := 0
 	eventually(k.t, "it ends", func() error {
@@ -210,8 +210,8 @@ func (k *typist) confirmed() (string, int) {
 	return k.screen(), k.cmd.ProcessState.ExitCode()
 }
 
-// types starts a line of a shell in a terminal on the machine of an agent.
-func (s *site) types(dir, line string) *typist {
+// shellInTerminal starts a line of a shell in a terminal on the machine of an agent.
+func (s *site) shellInTerminal(dir, line string) *typist {
 	s.t.Helper()
 	if _, err := exec.LookPath("jq"); err != nil {
 		line, _, _ = strings.Cut(line, " | jq ")
@@ -222,8 +222,8 @@ func (s *site) types(dir, line string) *typist {
 	return atTerminal(s.t.(*testing.T), cmd)
 }
 
-// ui runs "fanoutctl ui" until the test ends, and returns the address that it prints.
-func (s *site) ui(flags []string) string {
+// startUI runs "fanoutctl ui" until the test ends, and returns the address that it prints.
+func (s *site) startUI(flags []string) string {
 	s.t.Helper()
 	cmd := exec.Command(filepath.Join(binaries, "fanoutctl"), append(flags, "--server", s.fabric, "ui", "--no-browser")...)
 	var errs strings.Builder
@@ -248,8 +248,8 @@ func (s *site) ui(flags []string) string {
 	return strings.TrimSpace(address)
 }
 
-// refuses runs a command that must fail with these words.
-func (s *site) refuses(words string, args ...string) {
+// requireCtlFails runs a command that must fail with these words.
+func (s *site) requireCtlFails(words string, args ...string) {
 	s.t.Helper()
 	cmd := exec.Command(filepath.Join(binaries, "fanoutctl"), append([]string{"--server", s.fabric}, args...)...)
 	var stderr bytes.Buffer
@@ -276,8 +276,8 @@ func (s *site) must(doc any, args ...string) {
 	}
 }
 
-// document runs fanoutctl with -o json, which must succeed, and decodes its output.
-func (s *site) document(into any, args ...string) {
+// ctlJSON runs fanoutctl with -o json, which must succeed, and decodes its output.
+func (s *site) ctlJSON(into any, args ...string) {
 	s.t.Helper()
 	out, code := s.ctl(append(args, "-o", "json")...)
 	if code != 0 {
@@ -288,8 +288,8 @@ func (s *site) document(into any, args ...string) {
 	}
 }
 
-// does runs fanoutctl, which must succeed.
-func (s *site) does(args ...string) string {
+// mustCtl runs fanoutctl, which must succeed.
+func (s *site) mustCtl(args ...string) string {
 	s.t.Helper()
 	out, code := s.ctl(args...)
 	if code != 0 {
@@ -311,8 +311,8 @@ func (s *site) admin() adminv1.AdminServiceClient {
 	return adminv1.NewAdminServiceClient(conn)
 }
 
-// quietAs is like quiet, with a user's certificate.
-func (s *site) quietAs(flags []string, ref string) {
+// publishAndWaitAs publishes a ref with the flags of a user, and waits for its delivery.
+func (s *site) publishAndWaitAs(flags []string, ref string) {
 	s.t.Helper()
 	if out, code := s.ctl(append(flags, "publish", ref, "--wait")...); code != 0 {
 		s.t.Fatalf("publish --wait: exit %d: %s", code, out)
@@ -332,9 +332,9 @@ func plain(t testing.TB, what string, said []byte) {
 	}
 }
 
-// asks runs a command of fanoutctl with text output and with -o json, checks both with plain, and returns the
+// ctlTextAndJSON runs a command of fanoutctl with text output and with -o json, checks both with plain, and returns the
 // document.
-func asks[T any](s *site, args ...string) (doc T, err error) {
+func ctlTextAndJSON[T any](s *site, args ...string) (doc T, err error) {
 	s.t.Helper()
 	text, code := s.ctl(args...)
 	if code != 0 {

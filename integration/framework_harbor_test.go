@@ -63,8 +63,8 @@ func (p *pair) run(t *testing.T, cases ...harborCase) {
 	}
 }
 
-// unique returns a name that no earlier run has used.
-func unique(what string) string {
+// uniqueName returns a name that no earlier run has used.
+func uniqueName(what string) string {
 	return fmt.Sprintf("fanout-%s-%s", what, strconv.FormatInt(time.Now().UnixMilli(), 36))
 }
 
@@ -78,25 +78,25 @@ func harborPair(t testing.TB, headquarters string, province ...string) *pair {
 func harborPairOf(t testing.TB, laid func(*site), headquarters string, province ...string) *pair {
 	t.Helper()
 	a, b := realHarbors(t)
-	p := &pair{a: a, b: b, project: unique("app")}
-	a.robot(unique("hq"))
-	b.robot(unique("gd"))
+	p := &pair{a: a, b: b, project: uniqueName("app")}
+	a.createRobot(uniqueName("hq"))
+	b.createRobot(uniqueName("gd"))
 	for _, h := range []*realHarbor{a, b} { // before start, so that the agents are stopped then and restore nothing
-		h.drop(p.project)
-		h.drop(p.small())
+		h.removeAtEnd(p.project)
+		h.removeAtEnd(p.quotaProject())
 	}
-	a.project(p.project, -1)
+	a.createProject(p.project, -1)
 	p.up = newUplink(t, b.addr)
 	sites := start(t,
-		spec{name: "hq-a", group: "hq", counted: true, laid: laid, extra: a.agent(a.addr, headquarters)},
-		spec{name: "gd-a", group: "hq/gd", laid: laid, extra: b.agent(p.up.addr, "sweep: {interval: 1h}\n"+strings.Join(province, ""))},
+		spec{name: "hq-a", group: "hq", counted: true, laid: laid, extra: a.agentConfig(a.addr, headquarters)},
+		spec{name: "gd-a", group: "hq/gd", laid: laid, extra: b.agentConfig(p.up.addr, "sweep: {interval: 1h}\n"+strings.Join(province, ""))},
 	)
 	p.hq, p.gd = sites["hq-a"], sites["gd-a"]
 	return p
 }
 
-// small returns the name of a second project, for the test of a quota.
-func (p *pair) small() string { return p.project + "-small" }
+// quotaProject returns the name of a second project, for the test of a quota.
+func (p *pair) quotaProject() string { return p.project + "-small" }
 
 // repo returns the name of a repository in the test's project.
 func (p *pair) repo(name string) string { return p.project + "/" + name }
@@ -105,7 +105,7 @@ func (p *pair) repo(name string) string { return p.project + "/" + name }
 func (p *pair) showsWithin(t testing.TB, limit time.Duration, ref, digest string) {
 	t.Helper()
 	within(t, limit, "B shows "+ref, func() error {
-		got, err := p.b.shown(ref)
+		got, err := p.b.servedDigest(ref)
 		if err == nil && got != digest {
 			err = fmt.Errorf("it shows %s", got)
 		}
@@ -131,7 +131,7 @@ func (p *pair) purgeIs(t *testing.T, ref, site string, states ...string) {
 		var w struct {
 			Sites []struct{ Site, Purge string }
 		}
-		out, err := p.hq.ask(&w, "where", "ref", ref)
+		out, err := p.hq.getDocument(&w, "where", "ref", ref)
 		for _, s := range w.Sites {
 			if s.Site == site && slices.Contains(states, s.Purge) {
 				return nil
@@ -152,13 +152,13 @@ func (p *pair) stageAll(t *testing.T) *promotion {
 	return prom
 }
 
-// equal waits until the province and the city show refs, and compares all content below them.
-func (p *pair) equal(digests map[string]string) {
+// waitServeAll waits until the province and the city show refs, and compares all content below them.
+func (p *pair) waitServeAll(digests map[string]string) {
 	p.b.t.Helper()
 	for ref, digest := range digests {
-		p.b.holds(ref, digest)
-		shows(p.b.t, p.city, ref, digest)
-		p.hq.quiet(ref, digest)
+		p.b.waitComplete(ref, digest)
+		waitServes(p.b.t, p.city, ref, digest)
+		p.hq.waitDeliveredEverywhere(ref, digest)
 	}
 }
 
@@ -168,22 +168,22 @@ func (p *pair) releases(t *testing.T, name string) (digests map[string]string) {
 	shared := layer(t, mib)
 	digests = map[string]string{}
 	for _, ref := range []string{p.repo("web:latest"), p.repo("web:" + name), p.repo("team/api:" + name), p.repo("team/api:latest")} {
-		digests[ref] = p.a.push(ref, with(t, image(t, mib/2, 1), shared))
+		digests[ref] = p.a.push(ref, withLayers(t, image(t, mib/2, 1), shared))
 	}
 	return digests
 }
 
-// once checks that blobs of this size crossed each of the two links once.
-func (p *pair) once(t *testing.T, size int64, do func()) {
+// requireSentOnce checks that blobs of this size crossed each of the two links once.
+func (p *pair) requireSentOnce(t *testing.T, size int64, do func()) {
 	t.Helper()
 	first, second := p.hq.link.down.Load(), p.gd.link.down.Load()
 	do()
-	between(t, "from headquarters to the province", p.hq.link.down.Load()-first, size, framed(size))
-	between(t, "from the province to the city", p.gd.link.down.Load()-second, size, framed(size))
+	requireBytesBetween(t, "from headquarters to the province", p.hq.link.down.Load()-first, size, maxLinkBytes(size))
+	requireBytesBetween(t, "from the province to the city", p.gd.link.down.Load()-second, size, maxLinkBytes(size))
 }
 
-// tags waits until the province's Harbor shows these tags in a repository, and a hold for staged content.
-func (p *pair) tags(repo string, want ...string) {
+// waitTags waits until the province's Harbor shows these tags in a repository, and a hold for staged content.
+func (p *pair) waitTags(repo string, want ...string) {
 	p.b.t.Helper()
 	eventually(p.b.t, "the province's tags", func() error {
 		all, err := remote.List(p.b.reference(p.repo(repo)).Context(), p.b.auth())
@@ -282,8 +282,8 @@ func agentRights() []harbor.Permission {
 	return r.Permissions
 }
 
-// robot creates the agent's account, which is removed at the end of the test.
-func (h *realHarbor) robot(name string) {
+// createRobot creates the agent's account, which is removed at the end of the test.
+func (h *realHarbor) createRobot(name string) {
 	h.t.Helper()
 	var made struct {
 		ID           int64
@@ -303,14 +303,14 @@ func (h *realHarbor) tidy(method, path string) {
 	}
 }
 
-// project creates a project with a quota in bytes; -1: no quota.
-func (h *realHarbor) project(name string, quota int64) {
+// createProject creates a project with a quota in bytes; -1: no quota.
+func (h *realHarbor) createProject(name string, quota int64) {
 	h.t.Helper()
 	h.api("POST", "/projects", map[string]any{"project_name": name, "storage_limit": quota, "metadata": map[string]string{"public": "false"}}, nil, http.StatusCreated)
 }
 
-// drop removes a project and everything in it at the end of the test.
-func (h *realHarbor) drop(project string) {
+// removeAtEnd removes a project and everything in it at the end of the test.
+func (h *realHarbor) removeAtEnd(project string) {
 	h.t.Cleanup(func() {
 		var repos []struct{ Name string }
 		if _, err := h.try("GET", "/projects/"+project+"/repositories?page_size=100", nil, &repos); err != nil {
@@ -326,8 +326,8 @@ func (h *realHarbor) drop(project string) {
 // escape encodes the name of a repository for a path of the API.
 func escape(repo string) string { return url.PathEscape(url.PathEscape(repo)) }
 
-// webhook makes Harbor send a project's events to an address, which it must be able to reach.
-func (h *realHarbor) webhook(project, address, auth, format string, events ...string) {
+// addWebhook makes Harbor send a project's events to an address, which it must be able to reach.
+func (h *realHarbor) addWebhook(project, address, auth, format string, events ...string) {
 	h.t.Helper()
 	h.api("POST", "/projects/"+project+"/webhook/policies", map[string]any{
 		"name": strings.ToLower(strings.ReplaceAll(events[0], "_", "-")) + "-" + strings.ToLower(format), "enabled": true, "event_types": events,
@@ -335,8 +335,8 @@ func (h *realHarbor) webhook(project, address, auth, format string, events ...st
 	}, nil, http.StatusCreated)
 }
 
-// immutable makes the tags that match a pattern immutable in a project, until remove is called.
-func (h *realHarbor) immutable(project, tags string) (remove func()) {
+// makeImmutable makes the tags that match a pattern immutable in a project, until remove is called.
+func (h *realHarbor) makeImmutable(project, tags string) (remove func()) {
 	h.t.Helper()
 	selector := func(decoration, pattern string) []map[string]string {
 		return []map[string]string{{"kind": "doublestar", "decoration": decoration, "pattern": pattern}}
@@ -351,8 +351,8 @@ func (h *realHarbor) immutable(project, tags string) (remove func()) {
 	return remove
 }
 
-// quota sets a project's storage limit in bytes.
-func (h *realHarbor) quota(project string, limit int64) {
+// setQuota sets a project's storage limit in bytes.
+func (h *realHarbor) setQuota(project string, limit int64) {
 	h.t.Helper()
 	var p struct {
 		ID int64 `json:"project_id"`
@@ -366,14 +366,14 @@ func (h *realHarbor) quota(project string, limit int64) {
 	h.api("PUT", fmt.Sprintf("/quotas/%d", quotas[0].ID), map[string]any{"hard": map[string]int64{"storage": limit}}, nil)
 }
 
-// readOnly turns the read-only mode of the whole Harbor on or off.
-func (h *realHarbor) readOnly(on bool) {
+// setReadOnly turns the read-only mode of the whole Harbor on or off.
+func (h *realHarbor) setReadOnly(on bool) {
 	h.t.Helper()
 	h.api("PUT", "/configurations", map[string]any{"read_only": on}, nil)
 }
 
-// pulls returns how many pulls Harbor has counted for a repository.
-func (h *realHarbor) pulls(project, repo string) int {
+// pullCount returns how many pulls Harbor has counted for a repository.
+func (h *realHarbor) pullCount(project, repo string) int {
 	h.t.Helper()
 	var r struct {
 		PullCount int `json:"pull_count"`
@@ -417,8 +417,8 @@ func (h *realHarbor) push(ref string, what remote.Taggable) string {
 	return digestOf(raw)
 }
 
-// shown returns the digest that a ref shows. It uses HEAD, which doesn't count as a pull.
-func (h *realHarbor) shown(ref string) (string, error) {
+// servedDigest returns the digest that a ref shows. It uses HEAD, which doesn't count as a pull.
+func (h *realHarbor) servedDigest(ref string) (string, error) {
 	d, err := remote.Head(h.reference(ref), h.auth())
 	if err != nil {
 		return "", err
@@ -426,11 +426,11 @@ func (h *realHarbor) shown(ref string) (string, error) {
 	return d.Digest.String(), nil
 }
 
-// shows waits until a ref shows a digest.
-func (h *realHarbor) shows(ref, digest string) {
+// waitServes waits until a ref shows a digest.
+func (h *realHarbor) waitServes(ref, digest string) {
 	h.t.Helper()
 	eventually(h.t, h.addr+" shows "+ref, func() error {
-		got, err := h.shown(ref)
+		got, err := h.servedDigest(ref)
 		if err == nil && got != digest {
 			err = fmt.Errorf("it shows %s", got)
 		}
@@ -438,10 +438,10 @@ func (h *realHarbor) shows(ref, digest string) {
 	})
 }
 
-// holds waits until a ref shows a digest, and checks that all content below it is complete and unchanged.
-func (h *realHarbor) holds(ref, digest string) {
+// waitComplete waits until a ref shows a digest, and checks that all content below it is complete and unchanged.
+func (h *realHarbor) waitComplete(ref, digest string) {
 	h.t.Helper()
-	h.shows(ref, digest)
+	h.waitServes(ref, digest)
 	d, err := remote.Get(h.reference(ref), h.auth())
 	if err != nil {
 		h.t.Fatal(err)
@@ -465,8 +465,8 @@ func (h *realHarbor) holds(ref, digest string) {
 	}
 }
 
-// agent returns the configuration of an agent beside this Harbor, which it reaches at addr.
-func (h *realHarbor) agent(addr, more string) string {
+// agentConfig returns the configuration of an agent beside this Harbor, which it reaches at addr.
+func (h *realHarbor) agentConfig(addr, more string) string {
 	h.t.Helper()
 	file := filepath.Join(h.t.TempDir(), "password")
 	if err := os.WriteFile(file, []byte(h.robotPw+"\n"), 0o600); err != nil {
@@ -512,7 +512,7 @@ func (h *realHarbor) replicate(project string, to *realHarbor) {
 // setUp runs "fanoutctl harbor setup" for a new account, and returns its notes.
 func (h *realHarbor) setUp() string {
 	h.t.Helper()
-	name, file := unique("agent"), filepath.Join(h.t.TempDir(), "password")
+	name, file := uniqueName("agent"), filepath.Join(h.t.TempDir(), "password")
 	run := func(more ...string) []byte {
 		args := []string{"harbor", "setup", "--url", h.url, "--username", h.user, "--robot", name, "--registry-password-file", file}
 		cmd := exec.Command(filepath.Join(binaries, "fanoutctl"), append(args, more...)...)
@@ -572,7 +572,7 @@ func (h *realHarbor) cleanUp(project string) {
 	eventually(h.t, "retention has run", func() error {
 		var newestFirst []struct{ Status string }
 		h.api("GET", executions, nil, &newestFirst)
-		return says(newestFirst[0].Status, "Success")
+		return checkContains(newestFirst[0].Status, "Success")
 	})
 	h.collect()
 }
@@ -587,7 +587,7 @@ func (h *realHarbor) collect() {
 			Status string `json:"job_status"`
 		}
 		h.api("GET", "/system/gc/"+path.Base(header.Get("Location")), nil, &job)
-		return says(job.Status, "Success")
+		return checkContains(job.Status, "Success")
 	})
 }
 
@@ -610,8 +610,8 @@ func (h *realHarbor) pushTimes(project, repo string) map[string]string {
 	return times
 }
 
-// has waits until a repository has these tags and no others.
-func (h *realHarbor) has(project, repo string, tags ...string) {
+// waitTags waits until a repository has these tags and no others.
+func (h *realHarbor) waitTags(project, repo string, tags ...string) {
 	h.t.Helper()
 	want := slices.Sorted(slices.Values(tags))
 	eventually(h.t, fmt.Sprintf("%s has %v in %s", h.addr, want, repo), func() error {
@@ -684,8 +684,8 @@ func (h *realHarbor) keepPulling(ref string) (saw func(digests ...string)) {
 	}
 }
 
-// requires makes a project with settings.
-func (h *realHarbor) requires(project string, metadata map[string]string) {
+// createProjectWith makes a project with settings.
+func (h *realHarbor) createProjectWith(project string, metadata map[string]string) {
 	h.t.Helper()
 	h.api("POST", "/projects", map[string]any{"project_name": project, "storage_limit": -1, "metadata": metadata}, nil, http.StatusCreated)
 }

@@ -170,7 +170,7 @@ func (c *cable) systemdHost(name string) *host {
 		}
 	})
 	c.connect(h)
-	h.prints("systemctl is-active systemd-journald", "^active")
+	h.waitOutput("systemctl is-active systemd-journald", "^active")
 	return h
 }
 
@@ -187,7 +187,7 @@ func (c *cable) packagedHost(name string) *host {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	h.add("root/fanout.deb", string(deb))
+	h.appendFile("root/fanout.deb", string(deb))
 	h.run("dpkg --install fanout.deb")
 	return h
 }
@@ -223,8 +223,8 @@ func (h *host) try(line string) (string, error) {
 	return string(out), err
 }
 
-// add appends to a file of the host.
-func (h *host) add(file, text string) {
+// appendFile appends to a file of the host.
+func (h *host) appendFile(file, text string) {
 	h.t.Helper()
 	file = filepath.Join(h.dir, file)
 	old, _ := os.ReadFile(file)
@@ -233,8 +233,8 @@ func (h *host) add(file, text string) {
 	}
 }
 
-// leave starts a line that goes on until the host is removed.
-func (h *host) leave(line string) {
+// runInBackground starts a line that goes on until the host is removed.
+func (h *host) runInBackground(line string) {
 	h.t.Helper()
 	cmd := h.command(context.Background(), line)
 	log, err := os.Create(filepath.Join(h.t.TempDir(), "log"))
@@ -275,8 +275,8 @@ func (h *host) serveEmptyHarbor() string {
 // packageVersion returns the version of the host's package.
 func (h *host) packageVersion() string { return strings.Fields(h.run("dpkg-query --show fanout"))[1] }
 
-// prints waits until a line succeeds, and its output matches a pattern.
-func (h *host) prints(line, pattern string) {
+// waitOutput waits until a line succeeds, and its output matches a pattern.
+func (h *host) waitOutput(line, pattern string) {
 	h.t.Helper()
 	eventually(h.t, line+" prints "+pattern, func() error {
 		out, err := h.try(line)
@@ -287,8 +287,8 @@ func (h *host) prints(line, pattern string) {
 	})
 }
 
-// fails checks that a line fails with an error that matches a pattern.
-func (h *host) fails(line, pattern string) {
+// requireFails checks that a line fails with an error that matches a pattern.
+func (h *host) requireFails(line, pattern string) {
 	h.t.Helper()
 	if _, err := h.try(line); err == nil || !regexp.MustCompile(pattern).MatchString(err.Error()) {
 		h.t.Errorf("%s# %s: got %v, want an error with %s", h.name, line, err, pattern)
@@ -297,11 +297,11 @@ func (h *host) fails(line, pattern string) {
 
 // withPodman lets the host run Podman, and resolve the names of the sites.
 func (h *host) withPodman() *host {
-	h.add("etc/hosts", "10.99.0.1 hq.example.com\n10.99.0.2 gd.example.com\n10.99.0.5 sz.example.com\n")
-	h.add("etc/passwd", "root:x:0:0::/root:/bin/sh\n")
-	h.add("etc/containers/policy.json", `{"default": [{"type": "insecureAcceptAnything"}]}`)
-	h.add("etc/containers/storage.conf", "[storage]\ndriver = 'vfs'\nrunroot = '/run/storage'\ngraphroot = '/var/lib/storage'\n")
-	h.add("etc/containers/containers.conf", "[engine]\nlock_type = 'file'\nevents_logger = 'none'\ncgroup_manager = 'cgroupfs'\n")
+	h.appendFile("etc/hosts", "10.99.0.1 hq.example.com\n10.99.0.2 gd.example.com\n10.99.0.5 sz.example.com\n")
+	h.appendFile("etc/passwd", "root:x:0:0::/root:/bin/sh\n")
+	h.appendFile("etc/containers/policy.json", `{"default": [{"type": "insecureAcceptAnything"}]}`)
+	h.appendFile("etc/containers/storage.conf", "[storage]\ndriver = 'vfs'\nrunroot = '/run/storage'\ngraphroot = '/var/lib/storage'\n")
+	h.appendFile("etc/containers/containers.conf", "[engine]\nlock_type = 'file'\nevents_logger = 'none'\ncgroup_manager = 'cgroupfs'\n")
 	return h
 }
 
@@ -316,16 +316,17 @@ func (h *host) build(ref string) string {
 	return name
 }
 
-// pulls checks that containerd and Podman pull an image of headquarters, and removes it again.
-func (h *host) pulls(ref string) {
+// requirePulls checks that containerd and Podman pull an image of headquarters, and removes it again.
+func (h *host) requirePulls(ref string) {
 	h.t.Helper()
 	for _, command := range []string{ctrPull, "ctr images rm --sync ", podmanPull, "podman rmi "} {
 		h.run(command + hqRegistry + "/" + ref)
 	}
 }
 
-// passesCheck checks that "node check" sees containerd and Podman pull some names from a group, and leaves no image.
-func (h *host) passesCheck(group string, names ...string) {
+// requireNodeCheck checks that "node check" sees containerd and Podman pull some names from a group, and leaves
+// no image.
+func (h *host) requireNodeCheck(group string, names ...string) {
 	h.t.Helper()
 	out := h.run("fanoutctl node check")
 	for _, program := range []string{"containerd", "podman"} {
@@ -357,7 +358,7 @@ func (h *host) serveHarbor() *harbortest.Harbor {
 		harbor.Close()
 		server.Close()
 	})
-	h.add(harborCA, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})))
+	h.appendFile(harborCA, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})))
 	return harbor
 }
 
@@ -380,12 +381,12 @@ func (h *host) clientOf(server *host, ca string, login pullLogin) []crane.Option
 func (h *host) startAgent(line string) {
 	h.t.Helper()
 	h.run("rm -f agent.sh")
-	h.add("root/agent.sh", "echo $$ > agent.pid\nexec "+strings.TrimSpace(line)+"\n")
-	h.leave("sh agent.sh")
+	h.appendFile("root/agent.sh", "echo $$ > agent.pid\nexec "+strings.TrimSpace(line)+"\n")
+	h.runInBackground("sh agent.sh")
 }
 
-// hasNoWarnings waits until no check of doctor warns or fails.
-func (h *host) hasNoWarnings() {
+// waitNoWarnings waits until no check of doctor warns or fails.
+func (h *host) waitNoWarnings() {
 	h.t.Helper()
 	eventually(h.t, "doctor at "+h.name+" has no warnings", func() error {
 		out, err := h.try("fanoutctl doctor")
@@ -396,8 +397,8 @@ func (h *host) hasNoWarnings() {
 	})
 }
 
-// hasProblems waits until status lists one problem for each of the sorted sites, and no other.
-func (h *host) hasProblems(sites ...string) {
+// waitProblems waits until status lists one problem for each of the sorted sites, and no other.
+func (h *host) waitProblems(sites ...string) {
 	h.t.Helper()
 	within(h.t, 2*waitLimit, fmt.Sprint("status at ", h.name, " has problems of ", sites), func() error {
 		out, exit := h.try("fanoutctl status -o json") // it exits with 3 if there are problems

@@ -68,15 +68,15 @@ func push(t testing.TB, s *site, ref string, img ggcr.Image) string {
 	return d.String()
 }
 
-// shows waits until a site's registry shows a digest under a ref, and checks that all content below it is
+// waitServes waits until a site's registry shows a digest under a ref, and checks that all content below it is
 // there and correct.
-func shows(t testing.TB, s *site, ref, digest string) {
+func waitServes(t testing.TB, s *site, ref, digest string) {
 	t.Helper()
-	eventually(t, fmt.Sprintf("%s shows %s", s.name, ref), func() error { return head(t, s, ref, digest) })
-	intact(t, s, reference(t, s, ref).Context().RepositoryStr(), digest)
+	eventually(t, fmt.Sprintf("%s shows %s", s.name, ref), func() error { return checkServes(t, s, ref, digest) })
+	requireIntact(t, s, reference(t, s, ref).Context().RepositoryStr(), digest)
 }
 
-func gone(t testing.TB, s *site, ref string) error {
+func checkGone(t testing.TB, s *site, ref string) error {
 	_, err := remote.Head(reference(t, s, ref))
 	var te *transport.Error
 	if errors.As(err, &te) && te.StatusCode == http.StatusNotFound {
@@ -116,9 +116,9 @@ func (s *site) read(repo, kind, reference string) (body []byte, mediaType string
 
 func digestOf(b []byte) string { return fmt.Sprintf("sha256:%x", sha256.Sum256(b)) }
 
-// all reads everything under a tag or digest. It returns the registry's responses by name. Those of manifests
+// readAll reads everything under a tag or digest. It returns the registry's responses by name. Those of manifests
 // begin with their media type.
-func (s *site) all(repo, reference string) (map[string]string, error) {
+func (s *site) readAll(repo, reference string) (map[string]string, error) {
 	found := map[string]string{}
 	todo := []string{reference}
 	for len(todo) > 0 {
@@ -260,9 +260,9 @@ func (p *pushes) now(ref string, img ggcr.Image, at ...*site) {
 	}
 }
 
-// neverOlder polls a ref at some sites until stop is called. It fails the test if a site shows an older
+// watchNeverOlder polls a ref at some sites until stop is called. It fails the test if a site shows an older
 // digest after a newer one.
-func neverOlder(t testing.TB, sites map[string]*site, ref string, order map[string]int) (stop func()) {
+func watchNeverOlder(t testing.TB, sites map[string]*site, ref string, order map[string]int) (stop func()) {
 	done := make(chan struct{})
 	var pollers sync.WaitGroup
 	for _, s := range sites {
@@ -291,17 +291,17 @@ func neverOlder(t testing.TB, sites map[string]*site, ref string, order map[stri
 	return func() { close(done); pollers.Wait() }
 }
 
-// whole checks that a site shows a digest under a ref and has all content below it.
-func whole(t testing.TB, s *site, ref, digest string) {
+// requireComplete checks that a site shows a digest under a ref and has all content below it.
+func requireComplete(t testing.TB, s *site, ref, digest string) {
 	t.Helper()
-	if err := head(t, s, ref, digest); err != nil {
+	if err := checkServes(t, s, ref, digest); err != nil {
 		t.Errorf("%s: %s: %v", s.name, ref, err)
 	}
-	intact(t, s, reference(t, s, ref).Context().RepositoryStr(), digest)
+	requireIntact(t, s, reference(t, s, ref).Context().RepositoryStr(), digest)
 }
 
-// intact reads a manifest and everything below it at a site, each blob once, and verifies the digests.
-func intact(t testing.TB, s *site, repo, digest string) {
+// requireIntact reads a manifest and everything below it at a site, each blob once, and verifies the digests.
+func requireIntact(t testing.TB, s *site, repo, digest string) {
 	t.Helper()
 	ref := repo + "@" + digest
 	d, err := remote.Get(reference(t, s, ref)) // it verifies the digest
@@ -316,7 +316,7 @@ func intact(t testing.TB, s *site, repo, digest string) {
 			t.Fatal(err)
 		}
 		for _, child := range index.Manifests {
-			intact(t, s, repo, child.Digest.String())
+			requireIntact(t, s, repo, child.Digest.String())
 		}
 	case d.MediaType.IsImage():
 		img, err := d.Image()
@@ -343,9 +343,9 @@ func intact(t testing.TB, s *site, repo, digest string) {
 	}
 }
 
-// glance returns the digest that a site shows under a ref, or nothing, and reports whether its registry has answered.
-// It makes a single request, so that it can be called often.
-func (s *site) glance(ctx context.Context, ref string) (digest string, answered bool) {
+// servedDigest returns the digest that a site shows under a ref, or nothing, and reports whether its registry
+// has answered. It makes a single request, so that it can be called often.
+func (s *site) servedDigest(ctx context.Context, ref string) (digest string, answered bool) {
 	repo, tag, _ := strings.Cut(ref, ":")
 	req, err := http.NewRequestWithContext(ctx, http.MethodHead, "http://"+s.reg+"/v2/"+repo+"/manifests/"+tag, nil)
 	if err != nil {
@@ -361,8 +361,8 @@ func (s *site) glance(ctx context.Context, ref string) (digest string, answered 
 	return resp.Header.Get("Docker-Content-Digest"), resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusNotFound
 }
 
-// pulled returns an image as a site shows it.
-func pulled(t testing.TB, s *site, ref string) ggcr.Image {
+// pullImage returns an image as a site shows it.
+func pullImage(t testing.TB, s *site, ref string) ggcr.Image {
 	t.Helper()
 	img, err := remote.Image(reference(t, s, ref))
 	if err != nil {
@@ -371,18 +371,18 @@ func pulled(t testing.TB, s *site, ref string) ggcr.Image {
 	return img
 }
 
-// marked returns an image with one layer that consists of marks.
-func marked(t testing.TB, size int) ggcr.Image {
+// markedImage returns an image with one layer that consists of marks.
+func markedImage(t testing.TB, size int) ggcr.Image {
 	t.Helper()
 	b := &bytes.Buffer{}
 	for i := 0; b.Len() < size; i++ {
 		fmt.Fprintf(b, "%s %d %d\n", mark, i, time.Now().UnixNano())
 	}
-	return with(t, empty.Image, static.NewLayer(b.Bytes(), types.OCILayer))
+	return withLayers(t, empty.Image, static.NewLayer(b.Bytes(), types.OCILayer))
 }
 
-// entire waits until a site shows a digest under a tag and all content below it matches its digests.
-func entire(t testing.TB, s *site, repo, tag, digest string) {
+// waitComplete waits until a site shows a digest under a tag and all content below it matches its digests.
+func waitComplete(t testing.TB, s *site, repo, tag, digest string) {
 	t.Helper()
 	eventually(t, fmt.Sprintf("%s shows %s:%s", s.name, repo, tag), func() error {
 		body, _, err := s.read(repo, "manifests", tag)
@@ -392,7 +392,7 @@ func entire(t testing.TB, s *site, repo, tag, digest string) {
 		if got := digestOf(body); got != digest {
 			return fmt.Errorf("it shows %s", got)
 		}
-		_, err = s.all(repo, tag)
+		_, err = s.readAll(repo, tag)
 		return err
 	})
 }
@@ -437,7 +437,7 @@ func generatedImage(t testing.TB, seed byte, size int64, layers int) ggcr.Image 
 	return img
 }
 
-func head(t testing.TB, s *site, ref, digest string) error {
+func checkServes(t testing.TB, s *site, ref, digest string) error {
 	r := reference(t, s, ref)
 	url := "http://" + s.reg + "/v2/" + r.Context().RepositoryStr() + "/manifests/" + r.Identifier()
 	req, err := http.NewRequest(http.MethodHead, url, nil) // package remote would need two requests
@@ -456,8 +456,8 @@ func head(t testing.TB, s *site, ref, digest string) error {
 	return nil
 }
 
-// tags pushes many tags of one image. Each adds a record to every raft log, but no blob.
-func tags(t testing.TB, at *site, repo string, n int) (digest, last string) {
+// pushManyTags pushes many tags of one image. Each adds a record to every raft log, but no blob.
+func pushManyTags(t testing.TB, at *site, repo string, n int) (digest, last string) {
 	t.Helper()
 	img := image(t, 1<<10, 1)
 	digest = push(t, at, repo+":0", img)
@@ -498,8 +498,8 @@ func layer(t testing.TB, size int64) ggcr.Layer {
 	return l
 }
 
-// with adds layers to an image.
-func with(t testing.TB, img ggcr.Image, layers ...ggcr.Layer) ggcr.Image {
+// withLayers adds layers to an image.
+func withLayers(t testing.TB, img ggcr.Image, layers ...ggcr.Layer) ggcr.Image {
 	t.Helper()
 	img, err := mutate.AppendLayers(img, layers...)
 	if err != nil {
@@ -508,8 +508,8 @@ func with(t testing.TB, img ggcr.Image, layers ...ggcr.Layer) ggcr.Image {
 	return img
 }
 
-// prove reads a manifest and everything below it that was not read in its repository yet, and verifies it.
-func (s *site) prove(ref, digest string, proved map[string]bool) (n int64, err error) {
+// verifyContent reads a manifest and everything below it that was not read in its repository yet, and verifies it.
+func (s *site) verifyContent(ref, digest string, proved map[string]bool) (n int64, err error) {
 	repo, _, _ := strings.Cut(ref, ":")
 	if proved[repo+digest] {
 		return 0, nil

@@ -67,11 +67,11 @@ func (p *proxy) pass(c net.Conn) {
 // throttle limits the rate of a link in bytes per second, for all its connections together.
 func (p *proxy) throttle(bytes int) { p.pace.Store(rate.NewLimiter(rate.Limit(bytes), 64<<10)) }
 
-// free removes the limit.
-func (p *proxy) free() { p.pace.Store(nil) }
+// unthrottle removes the limit.
+func (p *proxy) unthrottle() { p.pace.Store(nil) }
 
-// crossing waits until a link has carried so many bytes since a count.
-func (p *proxy) crossing(t testing.TB, since, bytes int64) {
+// waitCarried waits until a link has carried so many bytes since a count.
+func (p *proxy) waitCarried(t testing.TB, since, bytes int64) {
 	t.Helper()
 	within(t, waitLimit, fmt.Sprintf("%d bytes cross the link", bytes), func() error {
 		if n := p.down.Load() - since; n < bytes {
@@ -160,10 +160,10 @@ const (
 	chatter = 64 << 10
 )
 
-// framed returns how many bytes a link may carry at most for blobs of this size.
-func framed(blobs int64) int64 { return blobs + blobs/256 + chatter }
+// maxLinkBytes returns how many bytes a link may carry at most for blobs of this size.
+func maxLinkBytes(blobs int64) int64 { return blobs + blobs/256 + chatter }
 
-func between(t testing.TB, what string, got, low, high int64) {
+func requireBytesBetween(t testing.TB, what string, got, low, high int64) {
 	t.Helper()
 	t.Logf("%s: %d bytes, %+d to the least", what, got, got-low)
 	if got < low || got > high {
@@ -239,8 +239,8 @@ func (u *uplink) admits(c net.Conn) bool {
 	return !u.away
 }
 
-// loses makes the registry unreachable until back is called.
-func (u *uplink) loses() (back func()) {
+// disconnect makes the registry unreachable until back is called.
+func (u *uplink) disconnect() (back func()) {
 	set := func(away bool) {
 		u.mu.Lock()
 		defer u.mu.Unlock()
@@ -279,8 +279,8 @@ type trunk struct {
 	conns map[net.Conn]bool
 }
 
-// wired returns a function for spec.laid. It makes children and other members reach the site through a trunk.
-func wired(t testing.TB, w *trunk) func(*site) {
+// throughTrunk returns a function for spec.laid. It makes children and other members reach the site through a trunk.
+func throughTrunk(t testing.TB, w *trunk) func(*site) {
 	return func(s *site) {
 		w.conns = map[net.Conn]bool{}
 		l, err := net.Listen("tcp", "127.0.0.1:0")

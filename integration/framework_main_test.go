@@ -205,7 +205,7 @@ func answersOK(c *http.Client, address string) error {
 	return nil
 }
 
-func says(text string, words ...string) error {
+func checkContains(text string, words ...string) error {
 	for _, w := range words {
 		if !strings.Contains(text, w) {
 			return fmt.Errorf("%q does not say %q", text, w)
@@ -214,7 +214,7 @@ func says(text string, words ...string) error {
 	return nil
 }
 
-// answers returns an error unless a registry without a login answers at an address.
-func answers(registry string) error {
+// checkRegistryAnswers returns an error unless a registry without a login answers at an address.
+func checkRegistryAnswers(registry string) error {
 	return answersOK(http.DefaultClient, "http://"+registry+"/v2/")
 }

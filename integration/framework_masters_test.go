@@ -62,11 +62,11 @@ func (m *masters) push(at *site, ref string) {
 	m.expected[ref] = push(m.t, at, ref, image(m.t, 32<<10, 1))
 }
 
-// lead makes a master root of headquarters.
-func (m *masters) lead(s *site) {
+// makeRoot makes a master root of headquarters.
+func (m *masters) makeRoot(s *site) {
 	m.t.Helper()
 	eventually(m.t, s.name+" leads", func() error {
-		if now := s.leads(); now == s.name {
+		if now := s.rootName(); now == s.name {
 			return nil
 		}
 		out, _ := s.ctl("member", "lead", s.name)
@@ -74,36 +74,36 @@ func (m *masters) lead(s *site) {
 	})
 }
 
-// equal waits until these sites show everything that was pushed, and checks that all content is there.
-func (m *masters) equal(sites ...*site) {
+// waitServeAll waits until these sites show everything that was pushed, and checks that all content is there.
+func (m *masters) waitServeAll(sites ...*site) {
 	m.t.Helper()
 	for _, s := range sites {
 		for ref, digest := range m.expected {
-			eventually(m.t, s.name+" shows "+ref, func() error { return head(m.t, s, ref, digest) })
+			eventually(m.t, s.name+" shows "+ref, func() error { return checkServes(m.t, s, ref, digest) })
 		}
 	}
 }
 
-// peace checks that no conflict is listed after all agents have checked what was pushed.
-func (m *masters) peace() {
+// requireNoConflicts checks that no conflict is listed after all agents have checked what was pushed.
+func (m *masters) requireNoConflicts() {
 	m.t.Helper()
 	for ref, digest := range m.expected {
-		m.a.quiet(ref, digest)
+		m.a.waitDeliveredEverywhere(ref, digest)
 	}
 	var doc conflictDoc
-	m.b.document(&doc, "conflicts")
+	m.b.ctlJSON(&doc, "conflicts")
 	if len(doc.Conflicts) != 0 {
 		m.t.Errorf("conflicts are listed: %+v", doc)
 	}
 }
 
-// publishedBy waits until a master's agent reports that it published a ref, which shows that its registry got
+// waitPublishedBy waits until a master's agent reports that it published a ref, which shows that its registry got
 // the push.
-func (m *masters) publishedBy(at *site, ref string) {
+func (m *masters) waitPublishedBy(at *site, ref string) {
 	m.t.Helper()
 	eventually(m.t, at.name+" published "+ref, func() error {
-		for line := range strings.Lines(at.does("events")) {
-			if says(line, " Published ", at.name, ref) == nil {
+		for line := range strings.Lines(at.mustCtl("events")) {
+			if checkContains(line, " Published ", at.name, ref) == nil {
 				return nil
 			}
 		}
@@ -111,12 +111,12 @@ func (m *masters) publishedBy(at *site, ref string) {
 	})
 }
 
-// published waits until a master's catalog has what was pushed.
-func (m *masters) published(at *site, ref string) {
+// waitPublished waits until a master's catalog has what was pushed.
+func (m *masters) waitPublished(at *site, ref string) {
 	m.t.Helper()
 	eventually(m.t, ref+" is published", func() error {
-		out, _ := at.ask(nil, "images", "repository", "app/web")
-		return says(string(out), m.expected[ref])
+		out, _ := at.getDocument(nil, "images", "repository", "app/web")
+		return checkContains(string(out), m.expected[ref])
 	})
 }
 
@@ -190,8 +190,8 @@ func (b *balancer) lines(from int) string {
 	return string(b.log.Bytes()[from:])
 }
 
-// says waits until a text is logged after an offset.
-func (b *balancer) says(from int, words string) {
+// waitLogged waits until a text is logged after an offset.
+func (b *balancer) waitLogged(from int, words string) {
 	b.t.Helper()
 	eventually(b.t, "haproxy says "+words, func() error {
 		if !strings.Contains(b.lines(from), words) {

@@ -134,7 +134,7 @@ func (o *operated) ctl(site, line string, words ...string) (out string) {
 	o.t.Helper()
 	eventually(o.t, line, func() (err error) {
 		out, err = o.try(site, line)
-		return errors.Join(err, says(out, words...))
+		return errors.Join(err, checkContains(out, words...))
 	})
 	return out
 }
@@ -144,7 +144,7 @@ func (o *operated) finds(site, text string) {
 	o.t.Helper()
 	eventually(o.t, "doctor at "+site, func() error {
 		out, err := o.try(site, "fanoutctl doctor -o json")
-		return says(fmt.Sprint(out, err), text)
+		return checkContains(fmt.Sprint(out, err), text)
 	})
 }
 
@@ -163,7 +163,7 @@ func (o *operated) push(tag string) {
 	o.must(remote.Write(o.ref("hq-a", tag), image(o.t, 1<<10, 1)))
 }
 
-func (o *operated) shows(site, tag string, want bool) {
+func (o *operated) waitServes(site, tag string, want bool) {
 	o.t.Helper()
 	eventually(o.t, fmt.Sprintf("%s shows %s: %t", site, tag, want), func() error {
 		if _, err := remote.Head(o.ref(site, tag)); (err == nil) != want {
@@ -177,7 +177,7 @@ func (o *operated) backUp() {
 	line := o.commands("Back up headquarters")[0] + " --config "
 	for site, want := range map[string]string{"gd-a": "not headquarters", "hq-a": "only the agent on this machine"} {
 		_, err := o.try("gd-a", line+o.path(site, "etc/fanoutd.yaml"))
-		o.must(says(fmt.Sprint(err), want))
+		o.must(checkContains(fmt.Sprint(err), want))
 	}
 	o.ctl("hq-a", line+o.path("hq-a", "etc/fanoutd.yaml"))
 	if info, err := os.Stat(filepath.Join(o.home, "headquarters.tar")); err != nil || info.Mode() != 0o600 {

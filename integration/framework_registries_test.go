@@ -176,8 +176,8 @@ func (f *fakeRegistry) savePassword() {
 	}
 }
 
-// nowShows waits until the fake shows a digest under a ref.
-func (f *fakeRegistry) nowShows(ref, digest string) {
+// waitServes waits until the fake shows a digest under a ref.
+func (f *fakeRegistry) waitServes(ref, digest string) {
 	f.t.Helper()
 	repo, tag, _ := strings.Cut(ref, ":")
 	eventually(f.t, "the fake shows "+ref, func() error {
@@ -200,16 +200,16 @@ func (s *site) dataFile(digest string) string {
 	return filepath.Join(dir, "data", "docker", "registry", "v2", "blobs", "sha256", word[:2], word, "data")
 }
 
-// lose removes the content of a digest without the registry's knowledge.
-func (s *site) lose(digest string) {
+// removeContent removes the content of a digest without the registry's knowledge.
+func (s *site) removeContent(digest string) {
 	s.t.Helper()
 	if err := os.Remove(s.dataFile(digest)); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-// flip changes one bit in the middle of the content of a digest.
-func (s *site) flip(digest string) {
+// flipBit changes one bit in the middle of the content of a digest.
+func (s *site) flipBit(digest string) {
 	s.t.Helper()
 	b, err := os.ReadFile(s.dataFile(digest))
 	if err != nil {
@@ -221,8 +221,8 @@ func (s *site) flip(digest string) {
 	}
 }
 
-// intact returns an error if the content of a digest is missing or damaged.
-func (s *site) intact(digest string) error {
+// checkStored returns an error if the content of a digest is missing or damaged.
+func (s *site) checkStored(digest string) error {
 	b, err := os.ReadFile(s.dataFile(digest))
 	if err != nil {
 		return err
@@ -293,9 +293,9 @@ func (d *smallDisk) empty(t testing.TB) {
 	}
 }
 
-// holds returns the directories of the holds in a site's embedded registry, which lists none of them: those in a
+// holdDirs returns the directories of the holds in a site's embedded registry, which lists none of them: those in a
 // repository, and all private ones.
-func holds(t testing.TB, s *site, repo string) (dirs []string) {
+func holdDirs(t testing.TB, s *site, repo string) (dirs []string) {
 	t.Helper()
 	root := filepath.Join(s.dir, "registry")
 	if _, data, shared := strings.Cut(s.keys, "data: "); shared {

@@ -19,18 +19,19 @@ import (
 // building is held while an earlier release is built, so that parallel tests build it once.
 var building sync.Mutex
 
-// released builds the programs of an earlier commit from the git history, and returns their directory. They
+// releasePrograms builds the programs of an earlier commit from the git history, and returns their directory. They
 // are built once and kept in the user's cache directory. If the history lacks the commit, the test is
 // skipped.
-func released(t testing.TB, commit string) (dir string) {
+func releasePrograms(t testing.TB, commit string) (dir string) {
 	t.Helper()
 	// The flags are those of .ci/api, so Go compiles a release once for both. Libraries get the default flags, so Go's
 	// cache has them. The rest takes longer to optimize than to run.
 	return buildRelease(t, commit, commit, "-gcflags=./...=-N -l -dwarf=false")
 }
 
-// releasedOptimized is like released, but compiles the programs like those of the checkout, for measurements.
-func releasedOptimized(t testing.TB, commit string) (dir string) {
+// optimizedReleasePrograms is like releasePrograms, but compiles them like those of the checkout, for
+// measurements.
+func optimizedReleasePrograms(t testing.TB, commit string) (dir string) {
 	t.Helper()
 	return buildRelease(t, commit, "optimized-"+commit, "-gcflags=")
 }
@@ -112,8 +113,8 @@ func (c tool) run(s *site, args ...string) ([]byte, error) {
 	return out, nil
 }
 
-// does runs fanoutctl, which must succeed.
-func (c tool) does(s *site, args ...string) []byte {
+// mustRun runs fanoutctl, which must succeed.
+func (c tool) mustRun(s *site, args ...string) []byte {
 	c.t.Helper()
 	out, err := c.run(s, args...)
 	if err != nil {
@@ -131,9 +132,9 @@ func (c tool) document(s *site, args ...string) (doc any, err error) {
 	return doc, err
 }
 
-// lacks returns an error if the second document lacks something from the first, or has another value. It may
+// checkNothingLost returns an error if the second document lacks something from the first, or has another value. It may
 // have more keys, because later versions add some. The keys in moving are not compared.
-func lacks(was, is any, moving ...string) error {
+func checkNothingLost(was, is any, moving ...string) error {
 	switch was := was.(type) {
 	case map[string]any:
 		now, _ := is.(map[string]any)
@@ -144,7 +145,7 @@ func lacks(was, is any, moving ...string) error {
 			if _, ok := now[key]; !ok {
 				return fmt.Errorf("%s is missing", key)
 			}
-			if err := lacks(value, now[key], moving...); err != nil {
+			if err := checkNothingLost(value, now[key], moving...); err != nil {
 				return fmt.Errorf("%s: %w", key, err)
 			}
 		}
@@ -154,7 +155,7 @@ func lacks(was, is any, moving ...string) error {
 			return fmt.Errorf("%d in place of %d: %v", len(now), len(was), is)
 		}
 		for i := range was {
-			if err := lacks(was[i], now[i], moving...); err != nil {
+			if err := checkNothingLost(was[i], now[i], moving...); err != nil {
 				return fmt.Errorf("%d: %w", i, err)
 			}
 		}

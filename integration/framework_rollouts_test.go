@@ -39,7 +39,7 @@ func (p *promotion) watch(ref, digest string, sites map[string]*site) {
 	for name, s := range sites {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				if got, _ := s.glance(ctx, ref); got == digest {
+				if got, _ := s.servedDigest(ctx, ref); got == digest {
 					p.mu.Lock()
 					if p.first[name].IsZero() {
 						p.first[name] = time.Now()
@@ -89,8 +89,8 @@ func (p *promotion) ask(what string, question func(context.Context, adminv1.Admi
 	})
 }
 
-// in waits until the rollout is in a phase, with so many waves completed.
-func (p *promotion) in(phase string, wave uint32) (got *catalogv1.Rollout) {
+// waitPhase waits until the rollout is in a phase, with so many waves completed.
+func (p *promotion) waitPhase(phase string, wave uint32) (got *catalogv1.Rollout) {
 	p.t.Helper()
 	p.ask(fmt.Sprintf("wave %d: %s", wave, phase), func(ctx context.Context, c adminv1.AdminServiceClient) error {
 		r, _ := rollout(ctx, c, p.id)
@@ -132,8 +132,8 @@ func (p *promotion) killRoot() {
 	}
 }
 
-// staged sets a policy that delivers new pushes below prod/ as content without tags.
-func (p *promotion) staged(more ...*catalogv1.Policy) {
+// setStagedPolicy sets a policy that delivers new pushes below prod/ as content without tags.
+func (p *promotion) setStagedPolicy(more ...*catalogv1.Policy) {
 	p.t.Helper()
 	p.ask("policies", func(ctx context.Context, c adminv1.AdminServiceClient) error {
 		_, err := c.SetPolicies(ctx, &adminv1.SetPoliciesRequest{Policies: append([]*catalogv1.Policy{{Name: "releases", Repositories: []string{"prod/**"}, Delivery: "staged"}}, more...)})
@@ -181,8 +181,8 @@ func (p *promotion) steer(verb string) {
 	})
 }
 
-// group waits until a group is in a phase, for a reason that contains the given words.
-func (p *promotion) group(group, phase string, words ...string) {
+// waitGroupPhase waits until a group is in a phase, for a reason that contains the given words.
+func (p *promotion) waitGroupPhase(group, phase string, words ...string) {
 	p.t.Helper()
 	p.ask(group+" is "+phase, func(ctx context.Context, c adminv1.AdminServiceClient) error {
 		r, _ := rollout(ctx, c, p.id)
@@ -191,15 +191,15 @@ func (p *promotion) group(group, phase string, words ...string) {
 				if g.GetPhase() != phase {
 					return fmt.Errorf("%v; the rollout is %s: %s", g, r.GetPhase(), r.GetReason())
 				}
-				return says(g.GetReason(), words...)
+				return checkContains(g.GetReason(), words...)
 			}
 		}
 		return fmt.Errorf("it is not in %v", r.GetGroups())
 	})
 }
 
-// never fails the test if one of these sites was seen to show the release. Their waves have not started.
-func (p *promotion) never(names ...string) {
+// requireNeverServed fails the test if one of these sites was seen to show the release. Their waves have not started.
+func (p *promotion) requireNeverServed(names ...string) {
 	p.t.Helper()
 	released := p.released()
 	for _, n := range names {
@@ -209,9 +209,9 @@ func (p *promotion) never(names ...string) {
 	}
 }
 
-// orderly asks all members of headquarters for the rollout until the test ends. It fails the test if a member
+// watchOrder asks all members of headquarters for the rollout until the test ends. It fails the test if a member
 // ever reports two open waves, or a released group in a wave that is not open.
-func (p *promotion) orderly() {
+func (p *promotion) watchOrder() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	asked := make([]int, len(p.hq))
@@ -243,8 +243,8 @@ func (p *promotion) orderly() {
 	})
 }
 
-// joined waits until a rollout has taken in a group.
-func (p *promotion) joined(group string) {
+// waitGroupJoined waits until a rollout has taken in a group.
+func (p *promotion) waitGroupJoined(group string) {
 	p.t.Helper()
 	p.ask(group+" is taken in", func(ctx context.Context, c adminv1.AdminServiceClient) error {
 		r, _ := rollout(ctx, c, p.id)

@@ -15,15 +15,15 @@ import (
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
-// authority creates a certificate authority with fanoutctl, like a user. issue returns the configuration for
+// newAuthority creates a certificate authority with fanoutctl, like a user. issue returns the configuration for
 // a site's certificate.
-func authority(t testing.TB) (issue func(args ...string) string) {
+func newAuthority(t testing.TB) (issue func(args ...string) string) {
 	t.Helper()
-	return authorityIn(t, filepath.Join(t.TempDir(), "ca"))
+	return newAuthorityIn(t, filepath.Join(t.TempDir(), "ca"))
 }
 
-// authorityIn is authority in a given directory.
-func authorityIn(t testing.TB, ca string) (issue func(args ...string) string) {
+// newAuthorityIn is newAuthority in a given directory.
+func newAuthorityIn(t testing.TB, ca string) (issue func(args ...string) string) {
 	t.Helper()
 	ctl := func(args ...string) {
 		t.Helper()

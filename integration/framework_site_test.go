@@ -130,8 +130,8 @@ func start(t testing.TB, specs ...spec) map[string]*site {
 	return sites
 }
 
-// lay configures another site below a running one, without starting it.
-func lay(t testing.TB, parent *site, sp spec) *site {
+// prepareSite configures another site below a running one, without starting it.
+func prepareSite(t testing.TB, parent *site, sp spec) *site {
 	t.Helper()
 	free := &addresses{t: t}
 	s := &site{t: t, name: sp.name, group: sp.group, extra: sp.extra, hurried: sp.hurried, dir: filepath.Join(t.TempDir(), sp.name),
@@ -281,8 +281,8 @@ func (s *site) waitReady() {
 	})
 }
 
-// cpu returns the processor time that the process has used.
-func (s *site) cpu() time.Duration {
+// cpuTime returns the processor time that the process has used.
+func (s *site) cpuTime() time.Duration {
 	stat, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(s.cmd.Process.Pid), "stat"))
 	if err != nil {
 		s.t.Fatal(err)
@@ -299,8 +299,8 @@ func (s *site) cpu() time.Duration {
 	return time.Duration(ticks) * (time.Second / 100)
 }
 
-// peak returns the maximum resident memory of the process in bytes.
-func (s *site) peak() int64 { return s.memory("VmHWM") }
+// peakMemory returns the maximum resident memory of the process in bytes.
+func (s *site) peakMemory() int64 { return s.memory("VmHWM") }
 
 // memory returns a field of /proc/PID/status in bytes.
 func (s *site) memory(field string) int64 {
@@ -329,8 +329,8 @@ func (s *site) signal(sig syscall.Signal) {
 	}
 }
 
-// logged reports whether the log has a line with a message.
-func (s *site) logged(message string) bool {
+// hasLogged reports whether the log has a line with a message.
+func (s *site) hasLogged(message string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return bytes.Contains(s.log.Bytes(), []byte(`"msg":"`+message+`"`))
@@ -345,8 +345,8 @@ func (s *site) keepLog() {
 	}
 }
 
-// wrong sets an agent's clock wrong.
-func (s *site) wrong(off time.Duration) {
+// skewClock sets an agent's clock wrong.
+func (s *site) skewClock(off time.Duration) {
 	s.t.Helper()
 	name := filepath.Join(s.dir, "clock")
 	if err := os.WriteFile(name+".new", []byte(off.String()), 0o600); err != nil {
@@ -357,8 +357,8 @@ func (s *site) wrong(off time.Duration) {
 	}
 }
 
-// alive waits until a site's process answers.
-func (s *site) alive() {
+// waitAlive waits until a site's process answers.
+func (s *site) waitAlive() {
 	s.t.Helper()
 	eventually(s.t, s.name+" is alive", func() error {
 		resp, err := http.Get("http://" + s.http + "/healthz")
@@ -389,8 +389,8 @@ func (s *site) resident() int64 {
 	return 0
 }
 
-// resubscribed restarts a site with another subscription.
-func (s *site) resubscribed(patterns ...string) {
+// resubscribe restarts a site with another subscription.
+func (s *site) resubscribe(patterns ...string) {
 	s.t.Helper()
 	s.stop()
 	s.extra = fmt.Sprintf("subscribe: {repositories: [\"%s\"]}\n", strings.Join(patterns, `", "`))
@@ -483,9 +483,9 @@ func checkLine(line []byte) error {
 	return nil
 }
 
-// lose kills the agents of a group, removes everything except keep from their data directories, and starts
+// destroyGroup kills the agents of a group, removes everything except keep from their data directories, and starts
 // them again. Registries with their own process are not affected.
-func lose(keep string, sites ...*site) {
+func destroyGroup(keep string, sites ...*site) {
 	for _, s := range sites {
 		s.t.Helper()
 		s.kill()

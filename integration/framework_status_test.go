@@ -65,7 +65,7 @@ type whereSite struct {
 func (s *site) where(ref string) []whereSite {
 	s.t.Helper()
 	var w struct{ Sites []whereSite }
-	if _, err := s.ask(&w, "where", "ref", ref); err != nil {
+	if _, err := s.getDocument(&w, "where", "ref", ref); err != nil {
 		return nil
 	}
 	return w.Sites
@@ -78,7 +78,7 @@ type deletions struct {
 
 func (s *site) heldDeletions() int {
 	var d deletions
-	s.document(&d, "deletions", "list")
+	s.ctlJSON(&d, "deletions", "list")
 	held := 0
 	for _, x := range d.Deletions {
 		if x.State == "held" && x.Site == "hq-a" && x.Digest != "" {
@@ -159,16 +159,16 @@ func (s *site) doctor() (map[string]map[string]checked, int) {
 	return all, code
 }
 
-func (c checked) is(state string, words ...string) error {
+func (c checked) checkState(state string, words ...string) error {
 	if c.State != state {
 		return fmt.Errorf("want %s: %+v", state, c)
 	}
-	return says(c.Detail+c.Mend+c.Error, words...)
+	return checkContains(c.Detail+c.Mend+c.Error, words...)
 }
 
-// refState waits until where reports a state for a ref at a site, with a reason that contains the given
+// waitRefState waits until where reports a state for a ref at a site, with a reason that contains the given
 // words.
-func refState(t testing.TB, hq *site, ref, at, state string, words ...string) {
+func waitRefState(t testing.TB, hq *site, ref, at, state string, words ...string) {
 	t.Helper()
 	eventually(t, fmt.Sprintf("where says %s of %s at %s", state, ref, at), func() error {
 		for _, w := range hq.where(ref) {
@@ -178,7 +178,7 @@ func refState(t testing.TB, hq *site, ref, at, state string, words ...string) {
 			if w.State != state {
 				return fmt.Errorf("%+v", w)
 			}
-			return says(w.Reason, words...)
+			return checkContains(w.Reason, words...)
 		}
 		return fmt.Errorf("no such site")
 	})
@@ -208,8 +208,8 @@ func (s *site) memberList() (map[string]memberInfo, error) {
 	return list, nil
 }
 
-// vote waits until exactly these sites are members, and each has a vote.
-func vote(t testing.TB, at *site, names ...string) {
+// waitVoters waits until exactly these sites are members, and each has a vote.
+func waitVoters(t testing.TB, at *site, names ...string) {
 	t.Helper()
 	eventually(t, fmt.Sprint("members with a vote: ", names), func() error {
 		list, err := at.memberList()
@@ -228,8 +228,8 @@ func vote(t testing.TB, at *site, names ...string) {
 	})
 }
 
-// leads returns the name of the root.
-func (s *site) leads() string {
+// rootName returns the name of the root.
+func (s *site) rootName() string {
 	list, err := s.memberList()
 	if err != nil {
 		return ""
@@ -242,8 +242,8 @@ func (s *site) leads() string {
 	return ""
 }
 
-// saysRemoved waits until an agent reports that it was removed, in its log and at /readyz.
-func (s *site) saysRemoved() {
+// waitRemoved waits until an agent reports that it was removed, in its log and at /readyz.
+func (s *site) waitRemoved() {
 	s.t.Helper()
 	const words = "this site was removed from group"
 	eventually(s.t, s.name+" says that it was removed", func() error {
@@ -277,7 +277,7 @@ func (s *site) term() (term uint64) {
 				Term        uint64
 			}
 		}
-		out, err := s.ask(&tree, "tree", "group", s.group)
+		out, err := s.getDocument(&tree, "tree", "group", s.group)
 		if err != nil {
 			return err
 		}
@@ -297,7 +297,7 @@ func (s *site) parentOf(group string) (parent, reason string) {
 	var tree struct {
 		Groups []struct{ Group, Parent, Reason string }
 	}
-	if _, err := s.ask(&tree, "tree"); err != nil {
+	if _, err := s.getDocument(&tree, "tree"); err != nil {
 		return "", err.Error()
 	}
 	for _, g := range tree.Groups {
@@ -308,8 +308,8 @@ func (s *site) parentOf(group string) (parent, reason string) {
 	return "", ""
 }
 
-// attachedTo waits until a group's own agent reports that it is attached to a parent.
-func attachedTo(t testing.TB, s *site, parent string) {
+// waitAttachedTo waits until a group's own agent reports that it is attached to a parent.
+func waitAttachedTo(t testing.TB, s *site, parent string) {
 	t.Helper()
 	within(t, 2*waitLimit, s.group+" attaches to "+parent, func() error {
 		if p, why := s.parentOf(s.group); p != parent {
@@ -319,8 +319,8 @@ func attachedTo(t testing.TB, s *site, parent string) {
 	})
 }
 
-// received returns how many bytes of blobs a site has got from others.
-func (s *site) received() float64 {
+// receivedBytes returns how many bytes of blobs a site has got from others.
+func (s *site) receivedBytes() float64 {
 	s.t.Helper()
 	upstream, _ := s.findMetric(`fanout_transfer_received_bytes_total{source="upstream"}`)
 	member, _ := s.findMetric(`fanout_transfer_received_bytes_total{source="fellow"}`)
@@ -361,8 +361,8 @@ func (s *site) verify(of string, args ...string) (verifiedSite, int) {
 	return doc.Sites[i], code
 }
 
-// finds checks that verify reports exactly these differences at a site, as "ref kind digest".
-func (s *site) finds(of string, args []string, want ...string) {
+// requireDifferences checks that verify reports exactly these differences at a site, as "ref kind digest".
+func (s *site) requireDifferences(of string, args []string, want ...string) {
 	s.t.Helper()
 	v, code := s.verify(of, append([]string{of}, args...)...)
 	var got []string
@@ -383,16 +383,16 @@ func (s *site) finds(of string, args []string, want ...string) {
 	}
 }
 
-// why waits until an agent's answer is as wanted.
-func (s *site) why(ref, site string, want func(view.Why) bool) view.Why {
+// waitWhy waits until an agent's answer is as wanted.
+func (s *site) waitWhy(ref, site string, want func(view.Why) bool) view.Why {
 	s.t.Helper()
 	var w view.Why
 	eventually(s.t, fmt.Sprintf("%s explains %s %s", s.name, ref, site), func() (err error) {
 		var early view.Why // the page is cheaper to poll than fanoutctl
-		if _, err := s.ask(&early, "why", "ref", ref, "site", site); err == nil && !want(early) {
+		if _, err := s.getDocument(&early, "why", "ref", ref, "site", site); err == nil && !want(early) {
 			return fmt.Errorf("its page says %+v", early)
 		}
-		if w, err = asks[view.Why](s, "why", ref, site); err != nil {
+		if w, err = ctlTextAndJSON[view.Why](s, "why", ref, site); err != nil {
 			return err
 		}
 		if !want(w) {
@@ -415,13 +415,13 @@ func whyFabric(t *testing.T) (hq, gd, sz *site, harbor *fakeRegistry) {
 	harbor.SetProject("team", harbortest.Project{Quota: 2048})
 	sites := start(t, spec{name: "hq-a", group: "hq", counted: true}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz", extra: harbor.extra})
 	hq, gd, sz = sites["hq-a"], sites["gd-a"], sites["sz-a"]
-	shows(t, gd, "app/web:1", push(t, hq, "app/web:1", image(t, 64<<10, 2)))
-	shows(t, gd, "team/app:1", push(t, hq, "team/app:1", image(t, 64<<10, 2)))
+	waitServes(t, gd, "app/web:1", push(t, hq, "app/web:1", image(t, 64<<10, 2)))
+	waitServes(t, gd, "team/app:1", push(t, hq, "team/app:1", image(t, 64<<10, 2)))
 	return hq, gd, sz, harbor
 }
 
-// watching reads an agent's server-sent events until the test ends.
-func (s *site) watching(feeds string) <-chan string {
+// watchEvents reads an agent's server-sent events until the test ends.
+func (s *site) watchEvents(feeds string) <-chan string {
 	s.t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	s.t.Cleanup(cancel)
@@ -476,12 +476,12 @@ func sees(t testing.TB, what string, frames <-chan string, words ...string) {
 	})
 }
 
-// knowsAlone checks what an agent reports if its group has no root: what it knows itself, why there is no
+// requireLocalStatus checks what an agent reports if its group has no root: what it knows itself, why there is no
 // more, and that the answer is incomplete. A push at its registry waits to be published.
-func (s *site) knowsAlone(ref, lost string) {
+func (s *site) requireLocalStatus(ref, lost string) {
 	s.t.Helper()
 	eventually(s.t, s.name+" draws what it knows", func() error {
-		out, errs, code := s.says("tree", "-o", "json")
+		out, errs, code := s.ctlWithStderr("tree", "-o", "json")
 		var tree view.Tree
 		if err := json.Unmarshal(out, &tree); err != nil {
 			return err
@@ -493,9 +493,9 @@ func (s *site) knowsAlone(ref, lost string) {
 		if code != 1 || tree.NoRoot == "" || tree.Groups[0].State != "degraded" || states[s.name] != "degraded" || states[lost] != "unknown" {
 			return fmt.Errorf("exit %d: %s", code, out)
 		}
-		return says(string(errs), "the output shows only what this agent knows itself: group hq has no root now: ", lost)
+		return checkContains(string(errs), "the output shows only what this agent knows itself: group hq has no root now: ", lost)
 	})
-	out, _, code := s.says("where", ref, "-o", "json")
+	out, _, code := s.ctlWithStderr("where", ref, "-o", "json")
 	var where view.Where
 	if err := json.Unmarshal(out, &where); err != nil || code != 1 || where.NoRoot == "" {
 		s.t.Fatalf("where: %v, exit %d: %s", err, code, out)
@@ -505,26 +505,26 @@ func (s *site) knowsAlone(ref, lost string) {
 			s.t.Errorf("where: %s at %s, want %s", at.State, at.Site, want)
 		}
 	}
-	if _, errs, code := s.says("where", "app/none:1"); code != 1 || !strings.Contains(string(errs), "has no root now") {
+	if _, errs, code := s.ctlWithStderr("where", "app/none:1"); code != 1 || !strings.Contains(string(errs), "has no root now") {
 		s.t.Errorf("where of what is not here: exit %d: %s", code, errs)
 	}
-	if w := s.why(ref, s.name, func(view.Why) bool { return true }); w.State != "delivered" {
+	if w := s.waitWhy(ref, s.name, func(view.Why) bool { return true }); w.State != "delivered" {
 		s.t.Errorf("why, of itself: %+v", w)
 	}
-	if w := s.why(ref, lost, func(view.Why) bool { return true }); w.Cause != "no-root" || !strings.Contains(w.Answer, "not known here") || !strings.Contains(w.Mend, "start the members of hq") {
+	if w := s.waitWhy(ref, lost, func(view.Why) bool { return true }); w.Cause != "no-root" || !strings.Contains(w.Answer, "not known here") || !strings.Contains(w.Mend, "start the members of hq") {
 		s.t.Errorf("why, of another: %+v", w)
 	}
 	for _, name := range []string{"hq", lost, ref} {
-		if err := says(s.does("describe", name), "only what "+s.name+" knows itself: group hq has no root now"); err != nil {
+		if err := checkContains(s.mustCtl("describe", name), "only what "+s.name+" knows itself: group hq has no root now"); err != nil {
 			s.t.Error(err)
 		}
 	}
-	sees(s.t, "the page says so", s.watching("feed=tree"), `"!limits":{"noRoot":"group hq has no root now`)
+	sees(s.t, "the page says so", s.watchEvents("feed=tree"), `"!limits":{"noRoot":"group hq has no root now`)
 }
 
-// fails waits until where reports that a ref failed at a site, with the given words and the time of the next
+// waitRefFailed waits until where reports that a ref failed at a site, with the given words and the time of the next
 // attempt.
-func fails(t testing.TB, hq *site, at, ref string, words ...string) {
+func waitRefFailed(t testing.TB, hq *site, at, ref string, words ...string) {
 	t.Helper()
 	eventually(t, ref+" is said to fail at "+at, func() error {
 		var w struct {
@@ -534,7 +534,7 @@ func fails(t testing.TB, hq *site, at, ref string, words ...string) {
 				Attempts            int
 			}
 		}
-		out, err := hq.ask(&w, "where", "ref", ref)
+		out, err := hq.getDocument(&w, "where", "ref", ref)
 		if err != nil {
 			return err
 		}
@@ -547,14 +547,14 @@ func fails(t testing.TB, hq *site, at, ref string, words ...string) {
 			if !waits && !again || s.Attempts == 0 {
 				return fmt.Errorf("%+v", s)
 			}
-			return says(s.Reason, words...)
+			return checkContains(s.Reason, words...)
 		}
 		return fmt.Errorf("no such site: %s", out)
 	})
 }
 
-// treeSays waits until tree reports a state for a site, with a reason that contains the given words.
-func treeSays(t testing.TB, hq *site, at, state string, words ...string) {
+// waitSiteState waits until tree reports a state for a site, with a reason that contains the given words.
+func waitSiteState(t testing.TB, hq *site, at, state string, words ...string) {
 	t.Helper()
 	eventually(t, "tree says "+state+" of "+at, func() error {
 		var tree struct {
@@ -562,7 +562,7 @@ func treeSays(t testing.TB, hq *site, at, state string, words ...string) {
 				Members []struct{ Site, State, Reason, Error string }
 			}
 		}
-		out, err := hq.ask(&tree, "tree")
+		out, err := hq.getDocument(&tree, "tree")
 		if err != nil {
 			return err
 		}
@@ -574,7 +574,7 @@ func treeSays(t testing.TB, hq *site, at, state string, words ...string) {
 				if m.State != state {
 					return fmt.Errorf("%+v", m)
 				}
-				return says(m.Reason+" ("+m.Error+")", words...)
+				return checkContains(m.Reason+" ("+m.Error+")", words...)
 			}
 		}
 		return fmt.Errorf("no such site: %s", out)
@@ -592,8 +592,8 @@ type conflictDoc struct {
 	}
 }
 
-// quiet waits until all sites report a ref as delivered, so that nothing more is transferred for it.
-func (s *site) quiet(ref, digest string) {
+// waitDeliveredEverywhere waits until all sites report a ref as delivered, so that nothing more is transferred for it.
+func (s *site) waitDeliveredEverywhere(ref, digest string) {
 	s.t.Helper()
 	eventually(s.t, "all sites have "+ref, func() error {
 		sites := s.where(ref)
@@ -632,8 +632,8 @@ func rootOf(t testing.TB, sites map[string]*site, ask *site) *site {
 	return root
 }
 
-// held waits until where reports that sites have the content of a ref and wait for its promotion.
-func (s *site) held(ref string, sites ...string) {
+// waitStaged waits until where reports that sites have the content of a ref and wait for its promotion.
+func (s *site) waitStaged(ref string, sites ...string) {
 	s.t.Helper()
 	eventually(s.t, "the content of "+ref+" is held", func() error {
 		states := map[string]whereSite{}

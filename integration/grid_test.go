@@ -80,12 +80,12 @@ const gridSecret = "Bearer of-the-registry"
 
 func newGridTree(t *testing.T) *gridTree {
 	ca := filepath.Join(t.TempDir(), "ca")
-	g := &gridTree{t: t, ca: ca, issue: authorityIn(t, ca), issuer: logintest.New(t)}
+	g := &gridTree{t: t, ca: ca, issue: newAuthorityIn(t, ca), issuer: logintest.New(t)}
 	site := func(name, group string) spec {
 		return spec{name: name, group: group, extra: tlsConfig(g.issue("--group", group, "--site", name))}
 	}
 	g.hq = start(t, site("hq-a", "hq"))["hq-a"]
-	g.gd = lay(t, g.hq, site("gd-a", "hq/gd"))
+	g.gd = prepareSite(t, g.hq, site("gd-a", "hq/gd"))
 	files := t.TempDir()
 	write := func(name, text string) string {
 		path := filepath.Join(files, name)
@@ -113,7 +113,7 @@ func newGridTree(t *testing.T) *gridTree {
 		}
 		return nil
 	})
-	shows(t, g.gd, "app/web:1", push(t, g.hq, "app/web:1", image(t, 1<<10, 1)))
+	waitServes(t, g.gd, "app/web:1", push(t, g.hq, "app/web:1", image(t, 1<<10, 1)))
 	return g
 }
 
@@ -173,7 +173,7 @@ func (g *gridTree) callers() []caller {
 	with("nobody", nil)
 	add("joining", dialWith(g.t, g.gd.fabric, &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13, NextProtos: []string{join.Protocol}}))
 	with("ended", certificate(g.t, ended))
-	with("foreign", certificate(g.t, authority(g.t)("--user", "admin")))
+	with("foreign", certificate(g.t, newAuthority(g.t)("--user", "admin")))
 	issued("revoked", "--user", "revoked")
 	issued("lost-site", "--group", "hq/gd", "--site", "lost")
 	revoked := all[len(all)-2:]

@@ -32,13 +32,13 @@ func TestGroupForget(t *testing.T) {
 	t.Parallel()
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"})
 	hq, gd, sz := sites["hq-a"], sites["gd-a"], sites["sz-a"]
-	hq.quiet("app/web:1", push(t, hq, "app/web:1", image(t, 1<<10, 1)))
+	hq.waitDeliveredEverywhere("app/web:1", push(t, hq, "app/web:1", image(t, 1<<10, 1)))
 	for _, group := range []string{"hq/gd/sz", "hq/gd"} {
-		if _, errs, code := hq.says("group", "forget", group, "--yes"); code != 1 || !strings.Contains(string(errs), "stop its agents first") {
+		if _, errs, code := hq.ctlWithStderr("group", "forget", group, "--yes"); code != 1 || !strings.Contains(string(errs), "stop its agents first") {
 			t.Errorf("forgetting %s, which is attached: exit %d, %s", group, code, errs)
 		}
 	}
-	if _, errs, code := gd.says("group", "forget", "hq/gd/sz", "--yes"); code != 1 || !strings.Contains(string(errs), "at an agent of hq") {
+	if _, errs, code := gd.ctlWithStderr("group", "forget", "hq/gd/sz", "--yes"); code != 1 || !strings.Contains(string(errs), "at an agent of hq") {
 		t.Errorf("asked of a province: exit %d, %s", code, errs)
 	}
 
@@ -48,10 +48,10 @@ func TestGroupForget(t *testing.T) {
 		t.Fatal(err)
 	}
 	sz.kill()
-	treeSays(t, hq, "sz-a", "unreachable")
-	hq.does("promote", "app/web:1", "--as", "stable", "--plan", plan, "--yes")
+	waitSiteState(t, hq, "sz-a", "unreachable")
+	hq.mustCtl("promote", "app/web:1", "--as", "stable", "--plan", plan, "--yes")
 	var said struct{ Groups, Sites, Rollouts []string }
-	hq.document(&said, "group", "forget", "hq/gd/sz", "--yes")
+	hq.ctlJSON(&said, "group", "forget", "hq/gd/sz", "--yes")
 	if !slices.Equal(said.Groups, []string{"hq/gd/sz"}) || !slices.Equal(said.Sites, []string{"sz-a"}) || len(said.Rollouts) != 1 {
 		t.Errorf("forget said %+v", said)
 	}
@@ -75,13 +75,13 @@ func TestGroupForget(t *testing.T) {
 		s.start()
 		s.waitReady()
 	}
-	treeSays(t, hq, "gd-a", "synced")
+	waitSiteState(t, hq, "gd-a", "synced")
 	if got := groupsAt(t, hq); !slices.Equal(got, []string{"hq", "hq/gd"}) {
 		t.Errorf("after restarts headquarters knows %v", got)
 	}
-	if _, errs, code := hq.says("group", "forget", "hq/gd/sz", "--yes"); code != 1 || !strings.Contains(string(errs), `no group "hq/gd/sz" is known here`) {
+	if _, errs, code := hq.ctlWithStderr("group", "forget", "hq/gd/sz", "--yes"); code != 1 || !strings.Contains(string(errs), `no group "hq/gd/sz" is known here`) {
 		t.Errorf("forgetting what is not known: exit %d, %s", code, errs)
 	}
 	sz.start()
-	treeSays(t, hq, "sz-a", "synced")
+	waitSiteState(t, hq, "sz-a", "synced")
 }

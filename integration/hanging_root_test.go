@@ -29,16 +29,16 @@ func TestRootThatHangs_Long(t *testing.T) {
 	gd.stop()
 	gd.start() // it first tries the first address of its parents, which is the stopped root's
 	gd.waitReady()
-	attachedTo(t, gd, "hq")
+	waitAttachedTo(t, gd, "hq")
 	first := push(t, sites["hq-a"], "app/web:1", image(t, 1<<14, 1))
-	shows(t, gd, "app/web:1", first)
+	waitServes(t, gd, "app/web:1", first)
 
 	root := sites["hq-a"]
 	root.signal(syscall.SIGSTOP)
 	t.Cleanup(func() { root.signal(syscall.SIGCONT) })
 	began := time.Now()
 	second := push(t, sites["hq-b"], "app/web:2", image(t, 1<<14, 1))
-	shows(t, gd, "app/web:2", second)
+	waitServes(t, gd, "app/web:2", second)
 	t.Logf("the province continued after %s", time.Since(began).Round(100*time.Millisecond))
 	if p, why := gd.parentOf("hq/gd"); p != "hq" {
 		t.Errorf("it is attached to %q: %s", p, why)

@@ -25,17 +25,17 @@ func BenchmarkHarbor(b *testing.B) {
 		b.Fatal(err)
 	}
 	p := harborPair(b, fmt.Sprintf("sweep: {interval: 1h}\nwebhook: {secretFile: %q}\n", secret))
-	p.a.webhook(p.project, "http://"+p.hq.http+"/hooks/harbor", "hush", "Default", "PUSH_ARTIFACT")
-	silent := unique("silent")
-	p.a.project(silent, -1)
-	p.a.drop(silent)
-	p.b.drop(silent)
+	p.a.addWebhook(p.project, "http://"+p.hq.http+"/hooks/harbor", "hush", "Default", "PUSH_ARTIFACT")
+	silent := uniqueName("silent")
+	p.a.createProject(silent, -1)
+	p.a.removeAtEnd(silent)
+	p.b.removeAtEnd(silent)
 
 	for i := range 5 {
 		ref := p.repo(fmt.Sprintf("small:%d", i))
 		digest := p.a.push(ref, image(b, 1<<12, 1))
 		begin := time.Now()
-		p.b.shows(ref, digest)
+		p.b.waitServes(ref, digest)
 		b.Logf("small image, webhook: %s from the end of the push", time.Since(begin).Round(10*time.Millisecond))
 	}
 	for i := range 5 {
@@ -46,14 +46,14 @@ func BenchmarkHarbor(b *testing.B) {
 		if out, code := p.hq.ctl("publish", ref); code != 0 {
 			b.Fatalf("publish: exit code %d: %s", code, out)
 		}
-		p.b.shows(ref, digest)
+		p.b.waitServes(ref, digest)
 		b.Logf("small image, fanoutctl publish: %s", time.Since(begin).Round(10*time.Millisecond))
 	}
 
-	own := unique("own")
-	p.a.project(own, -1)
-	p.a.drop(own)
-	p.b.drop(own)
+	own := uniqueName("own")
+	p.a.createProject(own, -1)
+	p.a.removeAtEnd(own)
+	p.b.removeAtEnd(own)
 	p.a.replicate(own, p.b)
 	for i := range 5 {
 		ref := fmt.Sprintf("%s/small:%d", own, i)
@@ -92,14 +92,14 @@ func BenchmarkHarbor(b *testing.B) {
 	p.hq.link.throttle(20 * mib)
 	before = p.hq.link.down.Load()
 	digest = p.a.push(p.repo("cut:1"), image(b, layerSize, 1))
-	p.hq.link.crossing(b, before, 55<<20)
+	p.hq.link.waitCarried(b, before, 55<<20)
 	p.gd.kill()
 	// The outage of 5 s is part of the measurement.
 	<-time.After(5 * time.Second)
 	p.gd.start()
 	p.showsWithin(b, 5*time.Minute, p.repo("cut:1"), digest)
 	b.Logf("receiver dead for 5 s at 55 MiB of 100 MiB: %d bytes over the link for %d", p.hq.link.down.Load()-before, layerSize)
-	p.hq.link.free()
+	p.hq.link.unthrottle()
 
 	p.gd.waitReady()
 	before, up = p.hq.link.down.Load(), p.up.up.Load()
@@ -121,16 +121,16 @@ func BenchmarkHarborSmallImages(b *testing.B) {
 	settings := fmt.Sprintf("sweep: {interval: 1h}\nwebhook: {secretFile: %q}\npublish: {repositories: ['fanout-ours-*/**']}\n", secret)
 	p := harborPairOf(b, asInProduction(chosenAgent()), settings)
 	deliver := func(project string, connect func(project string)) workCost {
-		p.a.project(project, -1)
-		p.a.drop(project)
-		p.b.drop(project)
+		p.a.createProject(project, -1)
+		p.a.removeAtEnd(project)
+		p.b.removeAtEnd(project)
 		connect(project)
 		return p.testbed(b).deliver(smallImages(b, project, newSource().Uint64())...)
 	}
 	for b.Loop() {
-		theirs := deliver(unique("theirs"), func(project string) { p.a.replicate(project, p.b) })
-		ours := deliver(unique("ours"), func(project string) {
-			p.a.webhook(project, "http://"+p.hq.http+"/hooks/harbor", "hush", "Default", "PUSH_ARTIFACT")
+		theirs := deliver(uniqueName("theirs"), func(project string) { p.a.replicate(project, p.b) })
+		ours := deliver(uniqueName("ours"), func(project string) {
+			p.a.addWebhook(project, "http://"+p.hq.http+"/hooks/harbor", "hush", "Default", "PUSH_ARTIFACT")
 		})
 		b.Logf("fanout %.1f s, Harbor's replication %.1f s: %.2f ×", ours[0], theirs[0], ours[0]/theirs[0])
 	}

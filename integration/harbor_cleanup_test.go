@@ -35,10 +35,10 @@ func TestHarborCleanup(t *testing.T) {
 // cleaningPair starts headquarters and a province. Their Harbors retain the 3 most recently pushed images.
 func cleaningPair(t *testing.T, headquarters string) *pair {
 	a, b := realHarbors(t)
-	p := &pair{a: a, b: b, project: unique("clean")}
+	p := &pair{a: a, b: b, project: uniqueName("clean")}
 	for _, h := range []*realHarbor{a, b} {
-		h.drop(p.project)
-		h.project(p.project, -1)
+		h.removeAtEnd(p.project)
+		h.createProject(p.project, -1)
 		h.retain(p.project, retention("latestPushedK", "matches", "**"))
 		if out := h.setUp(); !strings.Contains(out, p.project) || !strings.Contains(out, "matching fanout-pin.*") {
 			t.Errorf("setup does not name the rule for pins:\n%s", out)
@@ -46,8 +46,8 @@ func cleaningPair(t *testing.T, headquarters string) *pair {
 	}
 	const both = "sweep: {interval: 2s}\nholds: {staged: private}\n"
 	sites := start(t,
-		spec{name: "hq-a", group: "hq", extra: a.agent(a.addr, both+headquarters)},
-		spec{name: "gd-a", group: "hq/gd", extra: b.agent(b.addr, both+"drift: {deleted: accept}\n")},
+		spec{name: "hq-a", group: "hq", extra: a.agentConfig(a.addr, both+headquarters)},
+		spec{name: "gd-a", group: "hq/gd", extra: b.agentConfig(b.addr, both+"drift: {deleted: accept}\n")},
 	)
 	p.hq, p.gd = sites["hq-a"], sites["gd-a"]
 	return p
@@ -56,17 +56,17 @@ func cleaningPair(t *testing.T, headquarters string) *pair {
 // cleanupPropagated: the holds of deleted images do not displace the newest ones, and allow an undo.
 func cleanupPropagated(t *testing.T, p *pair) {
 	digests := p.versions(t, "web", 6)
-	p.b.has(p.project, "web", "v1", "v2", "v3", "v4", "v5", "v6")
+	p.b.waitTags(p.project, "web", "v1", "v2", "v3", "v4", "v5", "v6")
 	p.a.cleanUp(p.project)
-	p.b.has(p.project, "web", "v4", "v5", "v6")
+	p.b.waitTags(p.project, "web", "v4", "v5", "v6")
 	p.b.cleanUp(p.project)
 	for _, tag := range []string{"v4", "v5", "v6"} {
-		p.b.holds(p.repo("web:"+tag), digests[tag])
+		p.b.waitComplete(p.repo("web:"+tag), digests[tag])
 	}
-	p.hq.does("undo", p.repo("web:v1"))
-	p.a.holds(p.repo("web:v1"), digests["v1"])
-	p.b.holds(p.repo("web:v1"), digests["v1"])
-	treeSays(t, p.hq, "gd-a", "synced")
+	p.hq.mustCtl("undo", p.repo("web:v1"))
+	p.a.waitComplete(p.repo("web:v1"), digests["v1"])
+	p.b.waitComplete(p.repo("web:v1"), digests["v1"])
+	waitSiteState(t, p.hq, "gd-a", "synced")
 }
 
 // cleanupExpired: a site that is filled at once retains the same images as headquarters.
@@ -82,22 +82,22 @@ func cleanupExpired(t *testing.T, p *pair) {
 		})
 	}
 	p.gd.start()
-	p.b.has(p.project, "web", "v1", "v2", "v3", "v4", "v5", "v6")
+	p.b.waitTags(p.project, "web", "v1", "v2", "v3", "v4", "v5", "v6")
 	for _, h := range []*realHarbor{p.a, p.b} {
 		h.cleanUp(p.project)
-		h.has(p.project, "web", "v4", "v5", "v6")
-		h.holds(p.repo("web:v6"), digests["v6"])
+		h.waitTags(p.project, "web", "v4", "v5", "v6")
+		h.waitComplete(p.repo("web:v6"), digests["v6"])
 	}
-	eventually(t, "v1 has expired", func() error { return says(p.hq.does("where", p.repo("web:v1")), "expired") })
-	treeSays(t, p.hq, "hq-a", "synced")
-	treeSays(t, p.hq, "gd-a", "synced")
+	eventually(t, "v1 has expired", func() error { return checkContains(p.hq.mustCtl("where", p.repo("web:v1")), "expired") })
+	waitSiteState(t, p.hq, "hq-a", "synced")
+	waitSiteState(t, p.hq, "gd-a", "synced")
 }
 
 // cleanupPins: with the rules that doctor names, pins are neither deleted nor counted, although they are the newest
 // tags. A pin that is deleted all the same comes back.
 func cleanupPins(t *testing.T, p *pair) {
 	tags := slices.Collect(maps.Keys(p.versions(t, "ops", 3)))
-	p.b.has(p.project, "ops", tags...)
+	p.b.waitTags(p.project, "ops", tags...)
 	var digest string
 	for range 3 {
 		img := image(t, 1<<12, 1)
@@ -106,14 +106,14 @@ func cleanupPins(t *testing.T, p *pair) {
 			t.Fatal(err)
 		}
 		digest = p.a.push(p.repo("ops@"+d.String()), img)
-		p.hq.does("publish", p.repo("ops@"+digest))
+		p.hq.mustCtl("publish", p.repo("ops@"+digest))
 		tags = append(tags, catalog.PinRef("", digest).Tag)
 	}
-	p.b.has(p.project, "ops", tags...)
+	p.b.waitTags(p.project, "ops", tags...)
 	p.rulesAre(t, "warn", "exclude the tags fanout-pin.*", "retain always with tags matching fanout-pin.*")
 	for _, h := range []*realHarbor{p.a, p.b} {
 		h.retain(p.project, retention("latestPushedK", "excludes", "fanout-pin.*"), retention("always", "matches", "fanout-pin.*"))
-		h.has(p.project, "ops", tags...)
+		h.waitTags(p.project, "ops", tags...)
 		before := h.pushTimes(p.project, "ops")
 		h.cleanUp(p.project)
 		if after := h.pushTimes(p.project, "ops"); !maps.Equal(before, after) {
@@ -124,8 +124,8 @@ func cleanupPins(t *testing.T, p *pair) {
 	for _, h := range []*realHarbor{p.a, p.b} {
 		h.api("DELETE", "/projects/"+p.project+"/repositories/ops/artifacts/"+digest, nil, nil)
 		h.collect()
-		h.has(p.project, "ops", tags...)
-		h.holds(p.repo("ops@"+digest), digest)
+		h.waitTags(p.project, "ops", tags...)
+		h.waitComplete(p.repo("ops@"+digest), digest)
 	}
 }
 
@@ -133,54 +133,54 @@ func cleanupPins(t *testing.T, p *pair) {
 func cleanupRollback(t *testing.T, p *pair) {
 	ref := p.repo("prod/web:stable")
 	was := p.a.push(ref, image(t, 1<<12, 1))
-	p.b.holds(ref, was)
+	p.b.waitComplete(ref, was)
 	prom := promotionAt(t, p.hq)
-	prom.staged(&catalogv1.Policy{Name: "harbor", Repositories: []string{p.project + "/prod/**"}, Delivery: "staged"})
-	p.b.quota(p.project, mib)
+	prom.setStagedPolicy(&catalogv1.Policy{Name: "harbor", Repositories: []string{p.project + "/prod/**"}, Delivery: "staged"})
+	p.b.setQuota(p.project, mib)
 	is := p.a.push(ref, image(t, 2*mib, 1))
-	p.hq.held(ref, "gd-a")
-	if _, err := p.b.shown(p.repo("prod/web@" + is)); err == nil {
+	p.hq.waitStaged(ref, "gd-a")
+	if _, err := p.b.servedDigest(p.repo("prod/web@" + is)); err == nil {
 		t.Error("the staged image can be pulled")
 	}
 	p.b.cleanUp(p.project)
-	out, errs, code := p.hq.says("promote", ref, "--dry-run")
+	out, errs, code := p.hq.ctlWithStderr("promote", ref, "--dry-run")
 	if text := string(out) + string(errs); !strings.Contains(text, "quota") {
 		t.Errorf("promote does not name the quota, and exits with %d:\n%s", code, text)
 	}
-	p.b.quota(p.project, -1)
+	p.b.setQuota(p.project, -1)
 	prom.begin(planOf(`{name: all, groups: ["**"]}`), "", ref)
-	prom.in("succeeded", 1)
-	p.b.holds(ref, is)
+	prom.waitPhase("succeeded", 1)
+	p.b.waitComplete(ref, is)
 	for _, h := range []*realHarbor{p.a, p.b} {
 		h.cleanUp(p.project)
-		h.has(p.project, "prod/web", "stable")
+		h.waitTags(p.project, "prod/web", "stable")
 	}
-	remove := p.b.immutable(p.project, "stable")
+	remove := p.b.makeImmutable(p.project, "stable")
 	checks, _ := p.gd.doctor()
 	if c := checks["gd-a"][rulesCheck]; !strings.Contains(c.Detail, "moving tags such as stable") {
 		t.Errorf("doctor: %+v", c)
 	}
 	prom.steer("rollback")
-	fails(t, p.hq, "gd-a", ref, "immutable")
+	waitRefFailed(t, p.hq, "gd-a", ref, "immutable")
 	remove()
-	prom.in("rolled-back", 1)
-	p.b.holds(ref, was)
+	prom.waitPhase("rolled-back", 1)
+	p.b.waitComplete(ref, was)
 }
 
 // cleanupPurge: an immutable tag refuses a purge. Without the rule nothing of the image is left.
 func cleanupPurge(t *testing.T, p *pair) {
 	ref, img := p.repo("leak:1"), image(t, 1<<12, 1)
 	digest := p.a.push(ref, img)
-	p.b.holds(ref, digest)
-	remove := p.b.immutable(p.project, "1")
-	p.hq.does("unpublish", ref, "--purge", "--yes")
+	p.b.waitComplete(ref, digest)
+	remove := p.b.makeImmutable(p.project, "1")
+	p.hq.mustCtl("unpublish", ref, "--purge", "--yes")
 	p.purgeIs(t, p.repo("leak@"+digest), "gd-a", "refused")
 	remove()
 	for site, h := range map[string]*realHarbor{"hq-a": p.a, "gd-a": p.b} {
 		p.purgeIs(t, p.repo("leak@"+digest), site, "awaiting-gc", "purged")
 		h.collect()
 		for _, repo := range []string{p.repo("leak"), "fanout/held"} {
-			if _, err := h.shown(repo + "@" + digest); err == nil || h.hasLayerOf(repo, img) {
+			if _, err := h.servedDigest(repo + "@" + digest); err == nil || h.hasLayerOf(repo, img) {
 				t.Errorf("%s still has the image or its layer in %s", site, repo)
 			}
 		}
@@ -191,37 +191,37 @@ func cleanupPurge(t *testing.T, p *pair) {
 func cleanupQuotaAbove(t *testing.T, p *pair) {
 	ref := p.repo("large:1")
 	digest := p.a.push(ref, image(t, 4*mib, 1))
-	p.b.holds(ref, digest)
-	p.hq.does("unpublish", ref, "--yes", "--wait")
+	p.b.waitComplete(ref, digest)
+	p.hq.mustCtl("unpublish", ref, "--yes", "--wait")
 	p.a.collect()
-	p.a.quota(p.project, 4*mib)
+	p.a.setQuota(p.project, 4*mib)
 	p.a.push(p.repo("small:1"), image(t, 1<<12, 1))
-	p.hq.does("undo", ref)
-	fails(t, p.hq, "hq-a", ref, "exceed the configured upper limit of 4.0 MiB")
-	p.b.holds(ref, digest)
-	p.a.quota(p.project, -1)
-	p.a.holds(ref, digest)
+	p.hq.mustCtl("undo", ref)
+	waitRefFailed(t, p.hq, "hq-a", ref, "exceed the configured upper limit of 4.0 MiB")
+	p.b.waitComplete(ref, digest)
+	p.a.setQuota(p.project, -1)
+	p.a.waitComplete(ref, digest)
 }
 
 // cleanupImmutableAbove: an image with an immutable tag at headquarters can be pinned and unpinned. That tag delays a
 // purge only there, and does not publish the image again.
 func cleanupImmutableAbove(t *testing.T, p *pair) {
-	remove := p.a.immutable(p.project, "7")
+	remove := p.a.makeImmutable(p.project, "7")
 	ref := p.repo("fixed:7")
 	digest := p.a.push(ref, image(t, 1<<12, 1))
 	pin := p.repo("fixed@" + digest)
-	p.b.holds(ref, digest)
-	p.hq.does("publish", pin, "--wait")
-	p.a.has(p.project, "fixed", "7", catalog.PinRef("", digest).Tag)
-	p.hq.does("unpublish", pin, "--yes", "--wait")
-	p.a.has(p.project, "fixed", "7")
-	p.hq.does("unpublish", ref, "--purge", "--yes")
+	p.b.waitComplete(ref, digest)
+	p.hq.mustCtl("publish", pin, "--wait")
+	p.a.waitTags(p.project, "fixed", "7", catalog.PinRef("", digest).Tag)
+	p.hq.mustCtl("unpublish", pin, "--yes", "--wait")
+	p.a.waitTags(p.project, "fixed", "7")
+	p.hq.mustCtl("unpublish", ref, "--purge", "--yes")
 	p.purgeIs(t, pin, "hq-a", "refused")
 	p.purgeIs(t, pin, "gd-a", "awaiting-gc", "purged")
 	remove()
 	p.purgeIs(t, pin, "hq-a", "awaiting-gc", "purged")
 	for _, h := range []*realHarbor{p.a, p.b} {
-		if _, err := h.shown(pin); err == nil {
+		if _, err := h.servedDigest(pin); err == nil {
 			t.Errorf("%s still has the image", h.addr)
 		}
 	}
@@ -234,7 +234,7 @@ func (p *pair) rulesAre(t *testing.T, state string, fix ...string) {
 	t.Helper()
 	for _, s := range []*site{p.hq, p.gd} {
 		checks, _ := s.doctor()
-		if c := checks[s.name][rulesCheck]; c.State != state || says(c.Mend, fix...) != nil {
+		if c := checks[s.name][rulesCheck]; c.State != state || checkContains(c.Mend, fix...) != nil {
 			t.Errorf("doctor at %s: %+v, want %s %q", s.name, c, state, fix)
 		}
 	}

@@ -30,7 +30,7 @@ func TestHarborPullAccounts(t *testing.T) {
 	}
 	run := func(s *site, args ...string) string {
 		t.Helper()
-		out, errs, code := s.says(args...)
+		out, errs, code := s.ctlWithStderr(args...)
 		if code != 0 {
 			t.FailNow()
 		}
@@ -44,7 +44,7 @@ func TestHarborPullAccounts(t *testing.T) {
 	setPublic := func(public bool) {
 		p.a.api("PUT", "/projects/"+p.project+"/metadatas/public", map[string]string{"public": strconv.FormatBool(public)}, nil)
 	}
-	deliver := func(ref string) { p.b.shows(ref, p.a.push(ref, image(t, 1<<12, 1))) }
+	deliver := func(ref string) { p.b.waitServes(ref, p.a.push(ref, image(t, 1<<12, 1))) }
 	behind := func(want string) {
 		t.Helper()
 		eventually(t, "the sites behind are "+want, func() error {
@@ -67,7 +67,7 @@ func TestHarborPullAccounts(t *testing.T) {
 	var logins []*authn.Basic
 	flags := []string{"--follow-private"}
 	for _, level := range []string{"system", "project"} {
-		r := &harbor.Robot{Name: unique("pull"), Level: level, Duration: -1}
+		r := &harbor.Robot{Name: uniqueName("pull"), Level: level, Duration: -1}
 		r.LimitToPulls([]string{p.project})
 		var made struct {
 			ID           int64
@@ -98,7 +98,7 @@ func TestHarborPullAccounts(t *testing.T) {
 	deliver(p.repo("web:2"))
 	loginRefused(t, "a pull without a login", p.b.pull(ref, authn.Anonymous))
 	for _, h := range []*realHarbor{p.a, p.b} {
-		digest, err := h.shown(ref)
+		digest, err := h.servedDigest(ref)
 		if err != nil {
 			t.Fatal(err)
 		}

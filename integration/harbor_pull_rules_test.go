@@ -43,8 +43,8 @@ func (s *scanner) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// scanner registers a scanner as the default one, until the end of the test.
-func (h *realHarbor) scanner() *scanner {
+// addScanner registers a scanner as the default one, until the end of the test.
+func (h *realHarbor) addScanner() *scanner {
 	h.t.Helper()
 	s := new(scanner)
 	srv := httptest.NewServer(s)
@@ -54,7 +54,7 @@ func (h *realHarbor) scanner() *scanner {
 		Default bool `json:"is_default"`
 	}
 	h.api("GET", "/scanners", nil, &before)
-	id := path.Base(h.api("POST", "/scanners", map[string]any{"name": unique("scanner"), "url": srv.URL}, nil).Get("Location"))
+	id := path.Base(h.api("POST", "/scanners", map[string]any{"name": uniqueName("scanner"), "url": srv.URL}, nil).Get("Location"))
 	use := func(id string) { h.api("PATCH", "/scanners/"+id, map[string]any{"is_default": true}, nil) }
 	use(id)
 	h.t.Cleanup(func() {
@@ -70,25 +70,25 @@ func (h *realHarbor) scanner() *scanner {
 
 // harborScanRequired: nothing scans at B unless the agent asks for it. A rollout waits for that scan.
 func harborScanRequired(t *testing.T, p *pair) {
-	scanner, live := p.b.scanner(), p.repo("web:live")
-	p.b.requires(p.project, map[string]string{"prevent_vul": "true", "severity": "high"})
+	scanner, live := p.b.addScanner(), p.repo("web:live")
+	p.b.createProjectWith(p.project, map[string]string{"prevent_vul": "true", "severity": "high"})
 	was := p.a.push(live, image(t, 1<<14, 1))
-	p.hq.quiet(live, was)
-	if n := p.b.pulls(p.project, "web"); n > 0 {
+	p.hq.waitDeliveredEverywhere(live, was)
+	if n := p.b.pullCount(p.project, "web"); n > 0 {
 		t.Errorf("the agent's checks count as %d pulls", n)
 	}
 	saw := p.b.keepPulling(live)
 	prom := p.stageAll(t)
 	scanner.busy.Store(true)
 	is := p.a.push(live, image(t, 1<<14, 1))
-	p.hq.held(live, "gd-a")
+	p.hq.waitStaged(live, "gd-a")
 	prom.begin(planOf(`{name: all, groups: ["**"]}`), "", live)
-	prom.group("hq/gd", "running", "forbids pulling", `"Running" status of vulnerability scanning`)
-	p.b.shows(live, was)
+	prom.waitGroupPhase("hq/gd", "running", "forbids pulling", `"Running" status of vulnerability scanning`)
+	p.b.waitServes(live, was)
 	scanner.busy.Store(false)
-	prom.in("succeeded", 1)
+	prom.waitPhase("succeeded", 1)
 	saw(was, is)
-	p.b.holds(live, is)
+	p.b.waitComplete(live, is)
 	if n := scanner.scans.Load(); n != 2 {
 		t.Errorf("two images were scanned %d times", n)
 	}
@@ -98,33 +98,33 @@ func harborScanRequired(t *testing.T, p *pair) {
 // signature, and a rollback brings both back.
 func harborSignatureRequired(t *testing.T, p *pair) {
 	live := p.repo("web:live")
-	p.b.requires(p.project, map[string]string{"enable_content_trust_cosign": "true"})
+	p.b.createProjectWith(p.project, map[string]string{"enable_content_trust_cosign": "true"})
 	sign := func(digest string) (tag string) {
 		tag = p.repo("web:") + strings.Replace(digest, ":", "-", 1) + ".sig"
 		p.a.push(tag, manifestOver(t, p.a, p.repo("web"), "", "application/vnd.dev.cosign.simplesigning.v1+json", "{}", digest))
 		return tag
 	}
 	was := p.a.push(live, image(t, 1<<14, 1))
-	fails(t, p.hq, "gd-a", live, "not signed")
+	waitRefFailed(t, p.hq, "gd-a", live, "not signed")
 	signature := sign(was)
-	p.hq.quiet(live, was)
+	p.hq.waitDeliveredEverywhere(live, was)
 	saw := p.b.keepPulling(live)
 	prom := p.stageAll(t)
 	is := p.a.push(live, image(t, 1<<14, 1))
-	p.hq.held(live, "gd-a")
+	p.hq.waitStaged(live, "gd-a")
 	prom.begin(planOf(`{name: all, groups: ["**"]}`), "", live)
-	prom.group("hq/gd", "running", "forbids pulling", "not signed")
+	prom.waitGroupPhase("hq/gd", "running", "forbids pulling", "not signed")
 	sign(is)
-	prom.in("succeeded", 1)
+	prom.waitPhase("succeeded", 1)
 
 	p.b.collect()
 	for _, ref := range []string{p.repo("web@") + was, signature} {
-		if _, err := p.b.shown(ref); err == nil {
+		if _, err := p.b.servedDigest(ref); err == nil {
 			t.Errorf("the garbage collection has left %s, so the rollback shows nothing", ref)
 		}
 	}
 	prom.steer("rollback")
-	prom.in("rolled-back", 1)
+	prom.waitPhase("rolled-back", 1)
 	saw(was, is, was)
-	p.b.holds(live, was)
+	p.b.waitComplete(live, was)
 }

@@ -42,7 +42,7 @@ func TestHarbor(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := harborPair(t, fmt.Sprintf("sweep: {interval: 1h}\nwebhook: {secretFile: %q}\n", secret))
-	p.a.webhook(p.project, "http://"+p.hq.http+"/hooks/harbor", "Bearer hush", "Default", "PUSH_ARTIFACT", "DELETE_ARTIFACT")
+	p.a.addWebhook(p.project, "http://"+p.hq.http+"/hooks/harbor", "Bearer hush", "Default", "PUSH_ARTIFACT", "DELETE_ARTIFACT")
 	p.run(t,
 		harborCase{"image into a project that is missing", harborMissingProject},
 		harborCase{"index", harborIndex},
@@ -58,7 +58,7 @@ func TestHarbor(t *testing.T) {
 		harborCase{"upload cut in mid-blob", harborCut},
 	)
 	if !t.Failed() {
-		treeSays(t, p.hq, "gd-a", "synced")
+		waitSiteState(t, p.hq, "gd-a", "synced")
 	}
 }
 
@@ -66,10 +66,10 @@ func harborMissingProject(t *testing.T, p *pair) {
 	ref := p.repo("team/web:1.0")
 	digest := p.a.push(ref, image(t, 1<<20, 3))
 	begin := time.Now()
-	p.b.shows(ref, digest)
+	p.b.waitServes(ref, digest)
 	t.Logf("shown %s after the end of the push", time.Since(begin).Round(time.Millisecond))
-	p.b.holds(ref, digest)
-	p.hq.quiet(ref, digest)
+	p.b.waitComplete(ref, digest)
+	p.hq.waitDeliveredEverywhere(ref, digest)
 	var made struct{ Metadata struct{ Public string } }
 	p.b.api("GET", "/projects/"+p.project, nil, &made)
 	if made.Metadata.Public != "false" {
@@ -95,17 +95,17 @@ func harborIndex(t *testing.T, p *pair) {
 		})
 	}
 	ref := p.repo("multi:1")
-	p.b.holds(ref, p.a.push(ref, mutate.IndexMediaType(idx, types.OCIImageIndex)))
+	p.b.waitComplete(ref, p.a.push(ref, mutate.IndexMediaType(idx, types.OCIImageIndex)))
 }
 
 func harborCosign(t *testing.T, p *pair) {
 	ref := p.repo("signed:1")
 	digest := p.a.push(ref, image(t, 1<<12, 1))
-	p.b.shows(ref, digest)
+	p.b.waitServes(ref, digest)
 	// Like cosign: the tag is made from the digest of the signed image.
 	tag := p.repo("signed:") + strings.Replace(digest, ":", "-", 1) + ".sig"
 	sig := manifestOver(t, p.a, p.repo("signed"), "", "application/vnd.dev.cosign.simplesigning.v1+json", "{}", `{"critical": 1}`)
-	p.b.shows(tag, p.a.push(tag, sig))
+	p.b.waitServes(tag, p.a.push(tag, sig))
 	for _, h := range []*realHarbor{p.a, p.b} {
 		if got := h.accessories(p.project, "signed", digest); !slices.Equal(got, []string{sig.digest()}) {
 			t.Errorf("%s shows accessories %v, want %s", h.addr, got, sig.digest())
@@ -153,7 +153,7 @@ func harborReferrers(t *testing.T, p *pair) {
 	}
 	attach("before the image itself")
 	p.a.push(ref, img)
-	p.b.shows(ref, digest)
+	p.b.waitServes(ref, digest)
 	eventually(t, "B lists the referrer", func() error { return shown(p.b) })
 	attach("when the image is delivered")
 	eventually(t, "B lists both referrers", func() error { return shown(p.b) })
@@ -168,8 +168,8 @@ func harborMoved(t *testing.T, p *pair) {
 	for range 5 {
 		last = p.a.push(ref, image(t, 1<<14, 1))
 	}
-	p.hq.quiet(ref, last)
-	p.b.holds(ref, last)
+	p.hq.waitDeliveredEverywhere(ref, last)
+	p.b.waitComplete(ref, last)
 }
 
 // harborPulls: Harbor counts and reports only the pull by a client, although the agents read the image at
@@ -198,68 +198,68 @@ func harborPulls(t *testing.T, p *pair) {
 	})}
 	go func() { _ = srv.Serve(l) }()
 	defer srv.Close()
-	p.a.webhook(p.project, "http://"+l.Addr().String(), "", "Default", "PULL_ARTIFACT")
+	p.a.addWebhook(p.project, "http://"+l.Addr().String(), "", "Default", "PULL_ARTIFACT")
 
 	ref := p.repo("pulled:1")
 	digest := p.a.push(ref, image(t, 1<<14, 2))
-	p.b.shows(ref, digest)
-	p.hq.quiet(ref, digest)
+	p.b.waitServes(ref, digest)
+	p.hq.waitDeliveredEverywhere(ref, digest)
 	if _, err := remote.Get(p.a.reference(ref), p.a.auth()); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "the client's pull is reported and counted", func() error {
 		mu.Lock()
 		defer mu.Unlock()
-		if n := p.a.pulls(p.project, "pulled"); n == 0 || len(pulled) == 0 {
+		if n := p.a.pullCount(p.project, "pulled"); n == 0 || len(pulled) == 0 {
 			return fmt.Errorf("%d counted, %d reported", n, len(pulled))
 		}
 		return nil
 	})
 	mu.Lock()
 	defer mu.Unlock()
-	if n := p.a.pulls(p.project, "pulled"); n != 1 || len(pulled) != 1 {
+	if n := p.a.pullCount(p.project, "pulled"); n != 1 || len(pulled) != 1 {
 		t.Errorf("A counted %d pulls and reported %d, want the client's alone: %s", n, len(pulled), pulled)
 	}
-	if n := p.b.pulls(p.project, "pulled"); n != 0 {
+	if n := p.b.pullCount(p.project, "pulled"); n != 0 {
 		t.Errorf("B counted %d pulls", n)
 	}
 }
 
 func harborImmutable(t *testing.T, p *pair) {
 	ref, other := p.repo("fixed:1"), p.repo("fixed:2")
-	p.b.shows(ref, p.a.push(ref, image(t, 1<<14, 1)))
-	remove := p.b.immutable(p.project, "1")
+	p.b.waitServes(ref, p.a.push(ref, image(t, 1<<14, 1)))
+	remove := p.b.makeImmutable(p.project, "1")
 	img := image(t, 1<<14, 1)
 	digest := p.a.push(ref, img)
-	fails(t, p.hq, "gd-a", ref, "412", "PRECONDITION", "configured as immutable")
-	treeSays(t, p.hq, "gd-a", "degraded", "fixed:1: ", "412", "PRECONDITION", "next attempt")
+	waitRefFailed(t, p.hq, "gd-a", ref, "412", "PRECONDITION", "configured as immutable")
+	waitSiteState(t, p.hq, "gd-a", "degraded", "fixed:1: ", "412", "PRECONDITION", "next attempt")
 	p.a.push(other, img)
-	p.b.holds(other, digest)
+	p.b.waitComplete(other, digest)
 	remove()
-	p.b.holds(ref, digest)
+	p.b.waitComplete(ref, digest)
 }
 
 func harborQuota(t *testing.T, p *pair) {
-	small := p.small()
-	p.a.project(small, -1)
-	p.b.project(small, 1<<20)
-	p.a.webhook(small, "http://"+p.hq.http+"/hooks/harbor", "Bearer hush", "CloudEvents", "PUSH_ARTIFACT")
+	small := p.quotaProject()
+	p.a.createProject(small, -1)
+	p.b.createProject(small, 1<<20)
+	p.a.addWebhook(small, "http://"+p.hq.http+"/hooks/harbor", "Bearer hush", "CloudEvents", "PUSH_ARTIFACT")
 	const size = 4 * mib
 	before := p.hq.link.down.Load()
 	digest := p.a.push(small+"/app:1", image(t, size/2, 2))
-	fails(t, p.hq, "gd-a", small+"/app:1", "403", "DENIED", "exceed the configured upper limit of 1.0 MiB")
-	treeSays(t, p.hq, "gd-a", "degraded", small+"/app:1: ", "403", "DENIED", "next attempt")
+	waitRefFailed(t, p.hq, "gd-a", small+"/app:1", "403", "DENIED", "exceed the configured upper limit of 1.0 MiB")
+	waitSiteState(t, p.hq, "gd-a", "degraded", small+"/app:1: ", "403", "DENIED", "next attempt")
 	other := p.a.push(p.repo("roomy:1"), image(t, 1<<14, 1))
-	p.b.shows(p.repo("roomy:1"), other)
-	p.b.quota(small, -1)
-	p.b.holds(small+"/app:1", digest)
+	p.b.waitServes(p.repo("roomy:1"), other)
+	p.b.setQuota(small, -1)
+	p.b.waitComplete(small+"/app:1", digest)
 	// The number of attempts doesn't matter, because the spool keeps what has arrived.
-	between(t, "over the link, the quota in the way", p.hq.link.down.Load()-before, size, framed(size+1<<14))
+	requireBytesBetween(t, "over the link, the quota in the way", p.hq.link.down.Load()-before, size, maxLinkBytes(size+1<<14))
 }
 
 func harborReadOnly(t *testing.T, p *pair) {
-	p.b.readOnly(true)
-	writable := sync.OnceFunc(func() { p.b.readOnly(false) })
+	p.b.setReadOnly(true)
+	writable := sync.OnceFunc(func() { p.b.setReadOnly(false) })
 	defer writable()
 	eventually(t, "B is read-only", func() error {
 		err := remote.Put(p.b.reference(p.repo("probe:1")), empty.Image, p.b.auth())
@@ -270,9 +270,9 @@ func harborReadOnly(t *testing.T, p *pair) {
 	})
 	ref := p.repo("late:1")
 	digest := p.a.push(ref, image(t, 1<<14, 1))
-	fails(t, p.hq, "gd-a", ref, "403", "DENIED", "read only mode")
+	waitRefFailed(t, p.hq, "gd-a", ref, "403", "DENIED", "read only mode")
 	writable()
-	p.b.holds(ref, digest)
+	p.b.waitComplete(ref, digest)
 }
 
 // harborStaged: with a policy for staging, B has the content under a hold, and no tag until the promotion. A
@@ -281,7 +281,7 @@ func harborStaged(t *testing.T, p *pair) {
 	const most = chatter
 	ref, fresh := p.repo("staged/web:stable"), p.repo("staged/web:2.0")
 	was := p.a.push(ref, image(t, 1<<16, 1))
-	p.b.holds(ref, was)
+	p.b.waitComplete(ref, was)
 	prom := promotionAt(t, p.hq)
 	prom.ask("policies", func(ctx context.Context, c adminv1.AdminServiceClient) error {
 		_, err := c.SetPolicies(ctx, &adminv1.SetPoliciesRequest{Policies: []*catalogv1.Policy{{Name: "releases", Repositories: []string{p.project + "/staged/**"}, Delivery: "staged"}}})
@@ -292,10 +292,10 @@ func harborStaged(t *testing.T, p *pair) {
 	if digest := p.a.push(fresh, img); digest != is {
 		t.Fatalf("one image has the digests %s and %s", is, digest)
 	}
-	p.hq.held(ref, "gd-a")
-	p.hq.held(fresh, "gd-a")
-	p.tags("staged/web", "stable")
-	p.b.shows(ref, was)
+	p.hq.waitStaged(ref, "gd-a")
+	p.hq.waitStaged(fresh, "gd-a")
+	p.waitTags("staged/web", "stable")
+	p.b.waitServes(ref, was)
 	crossed := func(what string, do func()) {
 		t.Helper()
 		before := p.hq.link.down.Load()
@@ -308,15 +308,15 @@ func harborStaged(t *testing.T, p *pair) {
 	}
 	crossed("promotion", func() {
 		prom.begin(planOf(`{name: all, groups: ["**"]}`), "", ref, fresh)
-		prom.in("succeeded", 1)
-		p.b.holds(ref, is)
-		p.b.shows(fresh, is)
+		prom.waitPhase("succeeded", 1)
+		p.b.waitComplete(ref, is)
+		p.b.waitServes(fresh, is)
 	})
 	crossed("rollback", func() {
 		prom.steer("rollback")
-		prom.in("rolled-back", 1)
-		p.b.shows(ref, was)
-		p.tags("staged/web", "stable")
+		prom.waitPhase("rolled-back", 1)
+		p.b.waitServes(ref, was)
+		p.waitTags("staged/web", "stable")
 	})
 }
 
@@ -324,19 +324,19 @@ func harborKilled(t *testing.T, p *pair) {
 	const size = 16 * mib
 	link := p.hq.link
 	link.throttle(8 * mib)
-	defer link.free()
+	defer link.unthrottle()
 	before := link.down.Load()
 	ref := p.repo("big:1")
 	digest := p.a.push(ref, image(t, size, 1))
-	link.crossing(t, before, 6*mib)
+	link.waitCarried(t, before, 6*mib)
 	p.gd.kill()
 	if n := link.down.Load() - before; n > 12*mib {
 		t.Errorf("%d bytes had crossed already: killed too late to show anything", n)
 	}
-	link.free()
+	link.unthrottle()
 	p.gd.start()
-	p.b.holds(ref, digest)
-	between(t, "over the link, killed", link.down.Load()-before, size, framed(size)+streams*piece+buffered)
+	p.b.waitComplete(ref, digest)
+	requireBytesBetween(t, "over the link, killed", link.down.Load()-before, size, maxLinkBytes(size)+streams*piece+buffered)
 }
 
 // harborCut: Harbor can't resume an upload after a broken connection. The agent sends the blob to its
@@ -348,11 +348,11 @@ func harborCut(t *testing.T, p *pair) {
 	p.up.limit.Store(upBefore + 14*mib)
 	ref := p.repo("cut:1")
 	digest := p.a.push(ref, image(t, size, 1))
-	p.b.holds(ref, digest)
+	p.b.waitComplete(ref, digest)
 	if p.up.limit.Load() != 0 {
 		t.Error("nothing was cut")
 	}
-	between(t, "over the link, the upload cut", p.hq.link.down.Load()-before, size, framed(size))
+	requireBytesBetween(t, "over the link, the upload cut", p.hq.link.down.Load()-before, size, maxLinkBytes(size))
 	t.Logf("sent to the registry: %d bytes for %d", p.up.up.Load()-upBefore, size)
 }
 
@@ -362,13 +362,13 @@ func TestHarborBySweep(t *testing.T) {
 	p := harborPair(t, "sweep: {interval: 2s}\npublish: {deletes: propagate}\n")
 	ref := p.repo("swept/web:1")
 	digest := p.a.push(ref, image(t, 1<<16, 2))
-	p.b.holds(ref, digest)
+	p.b.waitComplete(ref, digest)
 	next := p.a.push(ref, image(t, 1<<16, 2))
-	p.b.holds(ref, next)
+	p.b.waitComplete(ref, next)
 
 	artifact := "/projects/" + p.project + "/repositories/" + escape("swept/web") + "/artifacts/" + next
 	p.a.api("POST", artifact+"/tags", map[string]string{"name": "stable"}, nil, http.StatusCreated)
-	p.b.shows(p.repo("swept/web:stable"), next)
+	p.b.waitServes(p.repo("swept/web:stable"), next)
 	p.a.api("DELETE", artifact+"/tags/stable", nil, nil, http.StatusOK)
 	eventually(t, "the tag goes at B", func() error {
 		tags, err := remote.List(p.b.reference(ref).Context(), p.b.auth())
@@ -378,5 +378,5 @@ func TestHarborBySweep(t *testing.T) {
 		}
 		return err
 	})
-	p.b.shows(ref, next)
+	p.b.waitServes(ref, next)
 }

@@ -16,8 +16,8 @@ func harborsOrDoubles(t testing.TB) (a, b *realHarbor) {
 	t.Helper()
 	if os.Getenv("FANOUT_TEST_HARBOR_A_URL") != "" {
 		a, b = realHarbors(t)
-		a.robot(unique("hq"))
-		b.robot(unique("gd"))
+		a.createRobot(uniqueName("hq"))
+		b.createRobot(uniqueName("gd"))
 		return a, b
 	}
 	double := func() *realHarbor {
@@ -40,17 +40,17 @@ func TestHarborTiers_Long(t *testing.T) {
 	}
 	t.Parallel()
 	a, b := harborsOrDoubles(t)
-	p := &pair{a: a, b: b, project: unique("tiers"), far: newUplink(t, a.addr), up: newUplink(t, b.addr)}
-	a.drop(p.project)
-	b.drop(p.project)
-	a.project(p.project, -1)
+	p := &pair{a: a, b: b, project: uniqueName("tiers"), far: newUplink(t, a.addr), up: newUplink(t, b.addr)}
+	a.removeAtEnd(p.project)
+	b.removeAtEnd(p.project)
+	a.createProject(p.project, -1)
 	sites := start(t,
-		spec{name: "hq-a", group: "hq", counted: true, extra: a.agent(p.far.addr, "sweep: {interval: 1h}\n")},
-		spec{name: "gd-a", group: "hq/gd", counted: true, extra: b.agent(p.up.addr, "")},
+		spec{name: "hq-a", group: "hq", counted: true, extra: a.agentConfig(p.far.addr, "sweep: {interval: 1h}\n")},
+		spec{name: "gd-a", group: "hq/gd", counted: true, extra: b.agentConfig(p.up.addr, "")},
 		spec{name: "sz-a", group: "hq/gd/sz"},
 	)
 	p.hq, p.gd, p.city = sites["hq-a"], sites["gd-a"], sites["sz-a"]
-	a.webhook(p.project, "http://"+p.hq.http+"/hooks/harbor", "", "Default", "PUSH_ARTIFACT", "DELETE_ARTIFACT")
+	a.addWebhook(p.project, "http://"+p.hq.http+"/hooks/harbor", "", "Default", "PUSH_ARTIFACT", "DELETE_ARTIFACT")
 	p.run(t,
 		harborCase{"cascade", tiersCascade},
 		harborCase{"province's agent away", tiersAgentAway},
@@ -60,7 +60,7 @@ func TestHarborTiers_Long(t *testing.T) {
 	)
 	if !t.Failed() {
 		for _, s := range sites {
-			treeSays(t, p.hq, s.name, "synced")
+			waitSiteState(t, p.hq, s.name, "synced")
 		}
 	}
 }
@@ -69,49 +69,49 @@ func TestHarborTiers_Long(t *testing.T) {
 const pushedSize = 3 * mib
 
 func tiersCascade(t *testing.T, p *pair) {
-	p.once(t, pushedSize, func() { p.equal(p.releases(t, "1")) })
+	p.requireSentOnce(t, pushedSize, func() { p.waitServeAll(p.releases(t, "1")) })
 }
 
 func tiersAgentAway(t *testing.T, p *pair) {
 	p.gd.kill()
 	digests := p.releases(t, "2")
-	p.once(t, pushedSize, func() {
+	p.requireSentOnce(t, pushedSize, func() {
 		p.gd.start()
-		p.equal(digests)
+		p.waitServeAll(digests)
 	})
 }
 
 // tiersHarborAway: the province's agent passes on what its own registry can't take yet.
 func tiersHarborAway(t *testing.T, p *pair) {
-	back := p.up.loses()
+	back := p.up.disconnect()
 	defer back()
-	p.once(t, pushedSize, func() {
+	p.requireSentOnce(t, pushedSize, func() {
 		digests := p.releases(t, "3")
 		for ref, digest := range digests {
-			fails(t, p.hq, "gd-a", ref)
-			shows(t, p.city, ref, digest)
+			waitRefFailed(t, p.hq, "gd-a", ref)
+			waitServes(t, p.city, ref, digest)
 		}
 		back()
-		p.equal(digests)
+		p.waitServeAll(digests)
 	})
 }
 
 // tiersSourceAway: the agent at headquarters hears of pushes, but can't read them until later.
 func tiersSourceAway(t *testing.T, p *pair) {
-	back := p.far.loses()
+	back := p.far.disconnect()
 	defer back()
 	digests := p.releases(t, "4")
 	eventually(t, "headquarters says that the pushes are not published", func() error {
 		var tree view.Tree
-		out, err := p.hq.ask(&tree, "tree")
+		out, err := p.hq.getDocument(&tree, "tree")
 		if err == nil && tree.UnpublishedTotal != uint64(len(digests)) {
 			err = fmt.Errorf("%s", out)
 		}
 		return err
 	})
-	treeSays(t, p.hq, "hq-a", "degraded", "asked again every second")
+	waitSiteState(t, p.hq, "hq-a", "degraded", "asked again every second")
 	back()
-	p.equal(digests)
+	p.waitServeAll(digests)
 }
 
 // tiersWaves: a release is staged at both sites, shown by the city first, then by the province, whose agent
@@ -119,35 +119,35 @@ func tiersSourceAway(t *testing.T, p *pair) {
 func tiersWaves(t *testing.T, p *pair) {
 	ref, fresh := p.repo("prod/web:stable"), p.repo("prod/web:2.0")
 	was := p.a.push(ref, image(t, 1<<16, 1))
-	p.equal(map[string]string{ref: was})
+	p.waitServeAll(map[string]string{ref: was})
 	prom := promotionAt(t, p.hq)
-	prom.staged(&catalogv1.Policy{Name: "harbor", Repositories: []string{p.project + "/prod/**"}, Delivery: "staged"})
+	prom.setStagedPolicy(&catalogv1.Policy{Name: "harbor", Repositories: []string{p.project + "/prod/**"}, Delivery: "staged"})
 	img := image(t, mib, 2)
 	is := p.a.push(ref, img)
 	p.a.push(fresh, img)
-	p.hq.held(ref, "gd-a", "sz-a")
-	p.hq.held(fresh, "gd-a", "sz-a")
-	p.b.shows(ref, was)
+	p.hq.waitStaged(ref, "gd-a", "sz-a")
+	p.hq.waitStaged(fresh, "gd-a", "sz-a")
+	p.b.waitServes(ref, was)
 
 	prom.begin(planOf("{name: city, groups: [hq/gd/sz], gates: {after: [{approval: {}}]}}", `{name: rest, groups: ["**"], onOffline: wait}`), "", ref, fresh)
-	prom.in("awaiting-approval", 0)
-	shows(t, p.city, ref, is)
-	shows(t, p.city, fresh, is)
-	p.tags("prod/web", "stable")
-	p.b.shows(ref, was)
+	prom.waitPhase("awaiting-approval", 0)
+	waitServes(t, p.city, ref, is)
+	waitServes(t, p.city, fresh, is)
+	p.waitTags("prod/web", "stable")
+	p.b.waitServes(ref, was)
 	p.gd.kill()
 	prom.steer("approve")
 	p.gd.start()
-	prom.in("succeeded", 2)
-	p.b.holds(ref, is)
-	p.b.holds(fresh, is)
+	prom.waitPhase("succeeded", 2)
+	p.b.waitComplete(ref, is)
+	p.b.waitComplete(fresh, is)
 
 	prom.steer("rollback")
-	prom.in("rolled-back", 2)
-	p.b.holds(ref, was)
-	p.tags("prod/web", "stable")
-	shows(t, p.city, ref, was)
-	if err := gone(t, p.city, fresh); err != nil {
+	prom.waitPhase("rolled-back", 2)
+	p.b.waitComplete(ref, was)
+	p.waitTags("prod/web", "stable")
+	waitServes(t, p.city, ref, was)
+	if err := checkGone(t, p.city, fresh); err != nil {
 		t.Errorf("the city after the rollback: %v", err)
 	}
 }

@@ -18,13 +18,13 @@ func foreign(hq, child *site, words ...string) {
 		var tree struct {
 			Groups []struct{ Group, State, Reason string }
 		}
-		if _, err := hq.ask(&tree, "tree"); err != nil {
+		if _, err := hq.getDocument(&tree, "tree"); err != nil {
 			return err
 		}
 		for _, g := range tree.Groups {
 			if g.Group == child.group {
 				if g.State == "degraded" {
-					return says(g.Reason, append(words, "foreign epoch", "fanoutctl --server "+child.advertised()+" epoch accept")...)
+					return checkContains(g.Reason, append(words, "foreign epoch", "fanoutctl --server "+child.advertised()+" epoch accept")...)
 				}
 				return fmt.Errorf("%+v", g)
 			}
@@ -69,7 +69,7 @@ func TestHeadquartersRestoredFromABackup_Long(t *testing.T) {
 				t.Helper()
 				digests[ref] = push(t, hq, ref, image(t, 1<<16, 1))
 				for _, s := range at {
-					shows(t, s, ref, digests[ref])
+					waitServes(t, s, ref, digests[ref])
 				}
 			}
 			for i := range 3 {
@@ -85,13 +85,13 @@ func TestHeadquartersRestoredFromABackup_Long(t *testing.T) {
 			for i := 3; i < 6; i++ {
 				put(fmt.Sprintf("app/web:%d", i), fs, sites["hq-b"])
 			}
-			hq.refuses("dataDir", "catalog", "restore", backup)
+			hq.requireCtlFails("dataDir", "catalog", "restore", backup)
 
-			lose(c.keep, hq, sites["hq-b"])
+			destroyGroup(c.keep, hq, sites["hq-b"])
 			gd.start()
 			gd.waitReady()
 			foreign(hq, fs)
-			gd.refuses("not headquarters", "catalog", "restore", backup)
+			gd.requireCtlFails("not headquarters", "catalog", "restore", backup)
 			other := sites["hq-a"]
 			if rootOf(t, sites, hq) == other {
 				other = sites["hq-b"]
@@ -111,9 +111,9 @@ func TestHeadquartersRestoredFromABackup_Long(t *testing.T) {
 				}
 			}
 			for ref, digest := range map[string]string{"app/web:0": digests["app/web:0"], "app/web:4": digests["app/web:4"]} {
-				shows(t, fs, ref, digest)
+				waitServes(t, fs, ref, digest)
 			}
-			if err := gone(t, fs, "app/new:1"); err != nil {
+			if err := checkGone(t, fs, "app/new:1"); err != nil {
 				t.Errorf("a foreign epoch was followed: %v", err)
 			}
 			var accepted acceptedDoc
@@ -127,28 +127,28 @@ func TestHeadquartersRestoredFromABackup_Long(t *testing.T) {
 			if accepted.Epoch != restored.Epoch || accepted.Held != saved.Epoch || accepted.HeldRevision != 6 {
 				t.Errorf("accepted: %+v", accepted)
 			}
-			shows(t, fs, "app/new:1", digests["app/new:1"])
-			shows(t, fs, "app/web:5", digests["app/web:5"])
-			shows(t, fs, "app/web:4", digests["app/web:4"]) // no longer in the catalog, so it stays
-			fs.refuses("no foreign epoch", "epoch", "accept")
+			waitServes(t, fs, "app/new:1", digests["app/new:1"])
+			waitServes(t, fs, "app/web:5", digests["app/web:5"])
+			waitServes(t, fs, "app/web:4", digests["app/web:4"]) // no longer in the catalog, so it stays
+			fs.requireCtlFails("no foreign epoch", "epoch", "accept")
 			root := rootOf(t, sites, hq)
 			for s, reason := range map[*site]string{root: "CatalogRestored", fs: "EpochAccepted"} {
 				out, _ := s.ctl("events", "-o", "json")
-				if err := says(string(out), reason, "local"); err != nil {
+				if err := checkContains(string(out), reason, "local"); err != nil {
 					t.Errorf("events of %s: %v", s.name, err)
 				}
 			}
 			// Content that no registry of headquarters has any more is fetched from the groups below.
-			hq.quiet("app/web:0", digests["app/web:0"])
+			hq.waitDeliveredEverywhere("app/web:0", digests["app/web:0"])
 			for _, s := range []string{"hq-a", "hq-b"} {
-				whole(t, sites[s], "app/web:0", digests["app/web:0"])
+				requireComplete(t, sites[s], "app/web:0", digests["app/web:0"])
 			}
 			if survives {
 				// What was pushed after the backup is not treated as a new push. It is published only on
 				// request.
 				hq.must(nil, "publish", "app/web:4", "--wait")
 				for _, s := range sites {
-					shows(t, s, "app/web:4", digests["app/web:4"])
+					waitServes(t, s, "app/web:4", digests["app/web:4"])
 				}
 			}
 		})
@@ -166,9 +166,9 @@ func TestHeadquartersAdoptsFromAProvince_Long(t *testing.T) {
 	)
 	hq, gd, fs := sites["hq-a"], sites["gd-a"], sites["fs-a"]
 	web, db := push(t, hq, "app/web:1", image(t, 1<<16, 1)), push(t, hq, "db/x:1", image(t, 1<<16, 1))
-	shows(t, gd, "app/web:1", web)
-	shows(t, fs, "db/x:1", db)
-	shows(t, fs, "app/web:1", web)
+	waitServes(t, gd, "app/web:1", web)
+	waitServes(t, fs, "db/x:1", db)
+	waitServes(t, fs, "app/web:1", web)
 	eventually(t, "the provinces are where headquarters was", func() error {
 		for _, s := range []*site{gd, fs} {
 			if n := s.metric("fanout_tree_revision"); n != 2 {
@@ -177,21 +177,21 @@ func TestHeadquartersAdoptsFromAProvince_Long(t *testing.T) {
 		}
 		return nil
 	})
-	lose("", hq)
-	hq.refuses("app/**", "catalog", "adopt", "--from", gd.fabric)
+	destroyGroup("", hq)
+	hq.requireCtlFails("app/**", "catalog", "adopt", "--from", gd.fabric)
 	var restored restoredDoc
 	hq.must(&restored, "catalog", "adopt", "--from", fs.fabric)
 	if restored.Revision != 2 || restored.Records != 2 {
 		t.Errorf("adopted: %+v", restored)
 	}
 	next := push(t, hq, "app/web:2", image(t, 1<<16, 1))
-	shows(t, gd, "app/web:2", next)
-	shows(t, fs, "app/web:2", next)
+	waitServes(t, gd, "app/web:2", next)
+	waitServes(t, fs, "app/web:2", next)
 	if n := hq.metric("fanout_tree_resyncs_sent_total"); n != 0 {
 		t.Errorf("%v resyncs", n)
 	}
-	shows(t, gd, "app/web:1", web)
-	shows(t, fs, "db/x:1", db)
+	waitServes(t, gd, "app/web:1", web)
+	waitServes(t, fs, "db/x:1", db)
 }
 
 // TestHeadquartersStartsEmpty_Long: headquarters starts with an empty catalog. Each group below keeps what it has
@@ -206,9 +206,9 @@ func TestHeadquartersStartsEmpty_Long(t *testing.T) {
 	digests := map[string]string{}
 	for _, ref := range []string{"app/web:1", "app/old:1", "app/web:2"} {
 		digests[ref] = push(t, hq, ref, image(t, 1<<16, 1))
-		shows(t, sz, ref, digests[ref])
+		waitServes(t, sz, ref, digests[ref])
 	}
-	lose("", hq)
+	destroyGroup("", hq)
 	// One has the same revision as in the old catalog, the other a lower one.
 	first, second := push(t, hq, "app/web:1", image(t, 1<<16, 1)), ""
 	eventually(t, "it is published", func() error {
@@ -221,7 +221,7 @@ func TestHeadquartersStartsEmpty_Long(t *testing.T) {
 	foreign(hq, gd)
 	for s, words := range map[*site][]string{gd: {"foreign epoch", "epoch accept"}, hq: {"hq/gd has the catalog of another history", "epoch accept"}} {
 		all, _ := s.doctor()
-		if err := all[s.name]["epoch"].is(map[bool]string{true: "fail", false: "warn"}[s == gd], words...); err != nil {
+		if err := all[s.name]["epoch"].checkState(map[bool]string{true: "fail", false: "warn"}[s == gd], words...); err != nil {
 			t.Errorf("doctor at %s: %v", s.name, err)
 		}
 	}
@@ -232,21 +232,21 @@ func TestHeadquartersStartsEmpty_Long(t *testing.T) {
 	}
 	for _, s := range []*site{gd, sz} {
 		for ref, digest := range digests {
-			shows(t, s, ref, digest)
+			waitServes(t, s, ref, digest)
 		}
 	}
 	for _, s := range []*site{gd, sz} {
 		foreign(hq, s)
 		s.must(nil, "epoch", "accept")
-		shows(t, s, "app/web:1", first)
-		shows(t, s, "app/web:2", second)
-		shows(t, s, "app/old:1", digests["app/old:1"]) // not in the new catalog
+		waitServes(t, s, "app/web:1", first)
+		waitServes(t, s, "app/web:2", second)
+		waitServes(t, s, "app/old:1", digests["app/old:1"]) // not in the new catalog
 		if s == gd {
-			shows(t, sz, "app/web:1", digests["app/web:1"])
+			waitServes(t, sz, "app/web:1", digests["app/web:1"])
 		}
 	}
 	third := push(t, hq, "app/web:3", image(t, 1<<16, 1))
-	shows(t, sz, "app/web:3", third)
+	waitServes(t, sz, "app/web:3", third)
 	eventually(t, "all is well", func() error {
 		for _, w := range hq.where("app/web:1") {
 			if w.State != "delivered" {
@@ -267,7 +267,7 @@ func TestHeadquartersDiskRestored_Long(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"})
 	hq, gd := sites["hq-a"], sites["gd-a"]
 	kept := push(t, hq, "app/web:1", image(t, 1<<14, 1))
-	shows(t, gd, "app/web:1", kept)
+	waitServes(t, gd, "app/web:1", kept)
 	hq.kill()
 	backup := t.TempDir()
 	if out, err := exec.Command("cp", "-a", hq.dir+"/.", backup).CombinedOutput(); err != nil {
@@ -275,7 +275,7 @@ func TestHeadquartersDiskRestored_Long(t *testing.T) {
 	}
 	hq.start()
 	hq.waitReady()
-	shows(t, gd, "app/web:2", push(t, hq, "app/web:2", image(t, 1<<14, 1)))
+	waitServes(t, gd, "app/web:2", push(t, hq, "app/web:2", image(t, 1<<14, 1)))
 	hq.kill()
 	if out, err := exec.Command("sh", "-c", `rm -rf "$1"/* && cp -a "$2"/. "$1"`, "sh", hq.dir, backup).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -286,17 +286,17 @@ func TestHeadquartersDiskRestored_Long(t *testing.T) {
 	newest := push(t, hq, "app/web:3", image(t, 1<<14, 1))
 	eventually(t, "the group says what to do", func() error {
 		all, _ := gd.doctor()
-		return all["gd-a"]["epoch"].is("fail", "foreign epoch", "other changes in epoch", "move 'raft' and 'store' out of each dataDir")
+		return all["gd-a"]["epoch"].checkState("fail", "foreign epoch", "other changes in epoch", "move 'raft' and 'store' out of each dataDir")
 	})
-	gd.refuses("move 'raft' and 'store' out of each dataDir", "epoch", "accept")
+	gd.requireCtlFails("move 'raft' and 'store' out of each dataDir", "epoch", "accept")
 	for _, w := range hq.where("app/web:2") {
 		if w.Site == "gd-a" && (w.State != "unknown" || w.Digest != "") {
 			t.Errorf("it shows another image: %+v", w)
 		}
 	}
-	lose("registry", gd)
+	destroyGroup("registry", gd)
 	for ref, digest := range map[string]string{"app/web:1": kept, "app/web:2": other, "app/web:3": newest} {
-		shows(t, gd, ref, digest)
+		waitServes(t, gd, ref, digest)
 	}
 }
 
@@ -307,14 +307,14 @@ func TestRescueThroughAnyMemberNamesWhoAsked_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	issue := authority(t)
+	issue := newAuthority(t)
 	layout := func(name, group string) spec {
 		return spec{name: name, group: group, extra: tlsConfig(issue("--group", group, "--site", name))}
 	}
 	sites := start(t, layout("hq-a", "hq"), layout("hq-b", "hq"), layout("gd-a", "hq/gd"), layout("gd-b", "hq/gd"))
 	digest := push(t, sites["hq-a"], "app/web:1", image(t, 1<<16, 1))
-	shows(t, sites["gd-a"], "app/web:1", digest)
-	shows(t, sites["gd-b"], "app/web:1", digest)
+	waitServes(t, sites["gd-a"], "app/web:1", digest)
+	waitServes(t, sites["gd-b"], "app/web:1", digest)
 	user := issue("--user", "alice")
 	alice := func(s *site, args ...string) string {
 		t.Helper()
@@ -348,15 +348,15 @@ func TestRescueThroughAnyMemberNamesWhoAsked_Long(t *testing.T) {
 	}
 	backup := filepath.Join(t.TempDir(), "catalog")
 	alice(sites["gd-a"], "catalog", "save", backup)
-	lose("", sites["hq-a"], sites["hq-b"])
+	destroyGroup("", sites["hq-a"], sites["hq-b"])
 	root, other := members("hq")
 	alice(other, "catalog", "restore", backup)
-	if err := says(alice(root, "events"), "CatalogRestored", "alice restored"); err != nil {
+	if err := checkContains(alice(root, "events"), "CatalogRestored", "alice restored"); err != nil {
 		t.Error(err)
 	}
 	root, other = members("hq/gd")
 	alice(other, "epoch", "accept", "some-other")
-	if err := says(alice(root, "events"), "EpochAccepted", "alice accepted epoch some-other"); err != nil {
+	if err := checkContains(alice(root, "events"), "EpochAccepted", "alice accepted epoch some-other"); err != nil {
 		t.Error(err)
 	}
 }

@@ -18,43 +18,43 @@ func TestHeldContentThatIsLost(t *testing.T) {
 	hq, gd, gz := sites["hq-a"], sites["gd-a"], sites["gz-a"]
 	img := image(t, 50<<10, 2)
 	digest := push(t, hq, "app/web:1", img)
-	hq.quiet("app/web:1", digest)
+	hq.waitDeliveredEverywhere("app/web:1", digest)
 	m, err := img.Manifest()
 	if err != nil {
 		t.Fatal(err)
 	}
 	layer := m.Layers[0].Digest.String()
 	var deleted struct{ Digest string }
-	hq.document(&deleted, "unpublish", "app/web:1")
+	hq.ctlJSON(&deleted, "unpublish", "app/web:1")
 	for _, s := range sites {
-		eventually(t, "the deletion arrives at "+s.name, func() error { return gone(t, s, "app/web:1") })
+		eventually(t, "the deletion arrives at "+s.name, func() error { return checkGone(t, s, "app/web:1") })
 	}
-	gd.finds("gd-a", []string{"--deep"})
+	gd.requireDifferences("gd-a", []string{"--deep"})
 	loseHold := func(s *site) {
 		t.Helper()
-		if err := os.RemoveAll(holds(t, s, "app/web")[0]); err != nil {
+		if err := os.RemoveAll(holdDirs(t, s, "app/web")[0]); err != nil {
 			t.Fatal(err)
 		}
 	}
 	held := func(s *site) error {
-		if got := holds(t, s, "app/web"); len(got) != 1 {
+		if got := holdDirs(t, s, "app/web"); len(got) != 1 {
 			return fmt.Errorf("%s holds %v", s.name, got)
 		}
 		return nil
 	}
 
 	// This province does not scrub now: verify finds the damage, and fixes it with --repair.
-	gd.lose(layer)
-	gd.finds("gd-a", nil, "app/web:1 missing-blob "+layer)
+	gd.removeContent(layer)
+	gd.requireDifferences("gd-a", nil, "app/web:1 missing-blob "+layer)
 	if v, code := gd.verify("gd-a", "gd-a", "--repair"); code != 0 || v.Repaired != 1 {
 		t.Errorf("repairing: exit %d, %+v", code, v)
 	}
-	if err := gd.intact(layer); err != nil {
+	if err := gd.checkStored(layer); err != nil {
 		t.Error(err)
 	}
 	loseHold(gd)
-	gd.lose(digest)
-	gd.finds("gd-a", nil, "app/web:1 missing-manifest "+digest, "app/web:1 missing-tag "+digest)
+	gd.removeContent(digest)
+	gd.requireDifferences("gd-a", nil, "app/web:1 missing-manifest "+digest, "app/web:1 missing-tag "+digest)
 	if v, code := gd.verify("gd-a", "gd-a", "--repair"); code != 0 || v.Repaired != 1 {
 		t.Errorf("repairing: exit %d, %+v", code, v)
 	}
@@ -64,20 +64,20 @@ func TestHeldContentThatIsLost(t *testing.T) {
 
 	// This one scrubs.
 	for _, what := range []string{layer, m.Config.Digest.String(), digest} {
-		gz.lose(what)
-		eventually(t, "the scrub repairs "+what, func() error { return gz.intact(what) })
+		gz.removeContent(what)
+		eventually(t, "the scrub repairs "+what, func() error { return gz.checkStored(what) })
 	}
 	loseHold(gz)
 	eventually(t, "the scrub puts the hold again", func() error { return held(gz) })
 	eventually(t, "it reports that", func() error {
-		out, _ := gz.ask(nil, "events")
-		return says(string(out), "Scrubbed", "missing-blob of "+layer, "so that its deletion can be undone")
+		out, _ := gz.getDocument(nil, "events")
+		return checkContains(string(out), "Scrubbed", "missing-blob of "+layer, "so that its deletion can be undone")
 	})
 
 	before := hq.link.down.Load()
-	hq.document(&deleted, "undo", "app/web:1")
+	hq.ctlJSON(&deleted, "undo", "app/web:1")
 	for _, s := range sites {
-		shows(t, s, "app/web:1", digest)
+		waitServes(t, s, "app/web:1", digest)
 	}
 	if crossed := hq.link.down.Load() - before; crossed > 40<<10 {
 		t.Errorf("%d bytes crossed for an undo", crossed)
@@ -98,26 +98,26 @@ func TestLostLoserOfAConflict_Long(t *testing.T) {
 	)
 	a, b := sites["hq-a"], sites["hq-b"]
 	b.registryDir = b.own.Dir
-	a.quiet("app/web:1", push(t, a, "app/web:1", image(t, 1<<14, 1)))
+	a.waitDeliveredEverywhere("app/web:1", push(t, a, "app/web:1", image(t, 1<<14, 1)))
 	b.kill()
 	winner := push(t, a, "app/web:1", image(t, 1<<14, 1))
 	img := image(t, 1<<14, 1)
 	push(t, b, "app/web:1", img)
 	eventually(t, "the winner is published", func() error {
-		out, _ := a.ask(nil, "images", "repository", "app/web")
-		return says(string(out), winner)
+		out, _ := a.getDocument(nil, "images", "repository", "app/web")
+		return checkContains(string(out), winner)
 	})
 	b.start()
-	shows(t, b, "app/web:1", winner)
+	waitServes(t, b, "app/web:1", winner)
 	eventually(t, "the conflict is listed", func() error {
 		var doc conflictDoc
-		if a.document(&doc, "conflicts"); len(doc.Conflicts) != 1 {
+		if a.ctlJSON(&doc, "conflicts"); len(doc.Conflicts) != 1 {
 			return fmt.Errorf("%+v", doc)
 		}
 		return nil
 	})
 	b.waitReady()
-	b.finds("hq-b", nil)
+	b.requireDifferences("hq-b", nil)
 
 	m, err := img.Manifest()
 	if err != nil {
@@ -128,16 +128,16 @@ func TestLostLoserOfAConflict_Long(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.lose(layer)
-	b.finds("hq-b", []string{"--repair"}, "app/web:1 missing-blob "+layer)
+	b.removeContent(layer)
+	b.requireDifferences("hq-b", []string{"--repair"}, "app/web:1 missing-blob "+layer)
 	eventually(t, "it is told", func() error {
-		out, _ := b.ask(nil, "events")
-		return says(string(out), `"Lost"`, "no other site has it")
+		out, _ := b.getDocument(nil, "events")
+		return checkContains(string(out), `"Lost"`, "no other site has it")
 	})
 	if err := os.WriteFile(b.dataFile(layer), bytes, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	b.finds("hq-b", []string{"--repair"})
+	b.requireDifferences("hq-b", []string{"--repair"})
 	eventually(t, "nothing else is wrong there", func() error {
 		for _, w := range a.where("app/web:1") {
 			if w.State != "delivered" && w.Site != "hq-w" {

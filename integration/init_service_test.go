@@ -90,7 +90,7 @@ func TestInit_Service(t *testing.T) {
 	if out := with(net.host("gd-a"), line+" --service --data-dir /var/data"); !strings.Contains(out, "Its agent starts as the service fanoutd") {
 		t.Errorf("join printed:\n%s", out)
 	}
-	eventually(t, "both sites are synced", func() error { return says(hq.run("fanoutctl tree"), "2 sites: 2 synced") })
+	eventually(t, "both sites are synced", func() error { return checkContains(hq.run("fanoutctl tree"), "2 sites: 2 synced") })
 
 	later := net.host("hq-b") // a package has installed another unit there
 	later.run(`sh -c "mkdir -p /etc/systemd/system; echo packaged >/etc/systemd/system/fanoutd.service"`)
@@ -132,7 +132,7 @@ func TestInit_ServiceSees(t *testing.T) {
 func TestInit_RefusedUnit(t *testing.T) {
 	t.Parallel()
 	h, command := newCable(t).host("hq-a"), managed(t)
-	h.add("root/state", "LoadState=error\n")
+	h.appendFile("root/state", "LoadState=error\n")
 	out, err := command(h, "fanoutctl init --site hq-a").CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "needs systemd 239") {
 		t.Errorf("%v\n%s", err, out)

@@ -23,17 +23,17 @@ func TestInit_AtATerminal(t *testing.T) {
 	m := &machine{t: t, host: fmt.Sprintf("127.%d.%d.1", 1+rand.IntN(250), 1+rand.IntN(250)), dir: t.TempDir()}
 	asked := func(registry string) *typist {
 		k := m.initAtTerminal(home)
-		k.types("Name of this site [", "hq-a\n")
-		k.types("Name of headquarters [hq]", "\n")
-		k.types("or embedded if the agent is to run one [embedded]", registry+"\n")
+		k.answer("Name of this site [", "hq-a\n")
+		k.answer("Name of headquarters [hq]", "\n")
+		k.answer("or embedded if the agent is to run one [embedded]", registry+"\n")
 		return k
 	}
 	const password, account = "Its password", "Account of the agent there"
 
 	k := asked(harbor.URL)
-	k.types(account, h.Username()+"\n")
-	k.hides()
-	seen, _ := k.asked(password, h.Password()+"\x03")
+	k.answer(account, h.Username()+"\n")
+	k.waitNoEcho()
+	seen, _ := k.answerAndWait(password, h.Password()+"\x03")
 	for _, want := range []string{"Found a Harbor at " + harbor.URL, "exit 130", " echo "} {
 		if !strings.Contains(seen, want) {
 			t.Errorf("after Ctrl-C, no %q in:\n%s", want, seen)
@@ -46,9 +46,9 @@ func TestInit_AtATerminal(t *testing.T) {
 	}
 
 	k = asked(harbor.URL)
-	k.types(account, h.Username()+"\n")
-	k.hides()
-	seen, _ = k.asked(password, h.Password()+"\n")
+	k.answer(account, h.Username()+"\n")
+	k.waitNoEcho()
+	seen, _ = k.answerAndWait(password, h.Password()+"\n")
 	if !strings.Contains(seen, "exit 0") || strings.Contains(seen, h.Password()) || !strings.Contains(seen, "fanoutctl token create --group hq/NAME") {
 		t.Errorf("a Harbor:\n%s", seen)
 	}
@@ -58,11 +58,11 @@ func TestInit_AtATerminal(t *testing.T) {
 
 	m.dir = t.TempDir()
 	r := startRegistry(t, m.host+":5000", "127.0.0.1:1", true)
-	eventually(t, "the registry answers", func() error { return answers(r.Listen) })
+	eventually(t, "the registry answers", func() error { return checkRegistryAnswers(r.Listen) })
 	k = m.initAtTerminal(home)
-	k.types("Name of this site [", "hq-b\n")
-	k.types("Name of headquarters [hq]", "\n")
-	seen, _ = k.asked("or embedded if the agent is to run one [embedded]", r.Listen+"\n") // it needs no login
+	k.answer("Name of this site [", "hq-b\n")
+	k.answer("Name of headquarters [hq]", "\n")
+	seen, _ = k.answerAndWait("or embedded if the agent is to run one [embedded]", r.Listen+"\n") // it needs no login
 	if !strings.Contains(seen, "exit 0") || !strings.Contains(seen, "Found an OCI registry at http://"+r.Listen) {
 		t.Errorf("a distribution registry:\n%s", seen)
 	}
@@ -70,7 +70,7 @@ func TestInit_AtATerminal(t *testing.T) {
 	eventually(t, "the agent runs with that registry", func() error {
 		out, err := m.run(home, "fanoutctl", "tree")
 		if err == nil {
-			err = says(out, "1 synced")
+			err = checkContains(out, "1 synced")
 		}
 		return err
 	})

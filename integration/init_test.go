@@ -81,7 +81,7 @@ func TestInit(t *testing.T) {
 	}
 	// Another member of headquarters can sign records, too. It finds out what its registry is.
 	own := startRegistry(t, at(4).host+":5000", "127.0.0.1:1", true)
-	eventually(t, "the registry of hq-b answers", func() error { return answers(own.Listen) })
+	eventually(t, "the registry of hq-b answers", func() error { return checkRegistryAnswers(own.Listen) })
 	second := joins(4, [2]string{"hq", "hq-b"}, "--registry", own.Listen)
 	eventually(t, "it leads headquarters", func() error {
 		if _, err := hq.run(home, "fanoutctl", "member", "lead", "hq-b"); err != nil {
@@ -94,7 +94,7 @@ func TestInit(t *testing.T) {
 		return err
 	})
 	arrives("2")
-	if text, err := os.ReadFile(filepath.Join(second.dir, "etc", "fanoutd.yaml")); err != nil || says(string(text), "type: oci", "url: http://"+own.Listen) != nil {
+	if text, err := os.ReadFile(filepath.Join(second.dir, "etc", "fanoutd.yaml")); err != nil || checkContains(string(text), "type: oci", "url: http://"+own.Listen) != nil {
 		t.Errorf("the configuration of hq-b: %v, %s", err, text)
 	}
 	if _, err := hq.run(home, "fanoutctl", append([]string{"init", "--site", "hq-a"}, hq.flags()...)...); err == nil || !strings.Contains(err.Error(), "not overwritten") {
@@ -119,7 +119,7 @@ func TestInit_CorrectedName(t *testing.T) {
 		eventually(t, "headquarters has a root", func() error {
 			out, err := m.run(home, "fanoutctl", "tree")
 			if err == nil {
-				err = says(out, "1 synced")
+				err = checkContains(out, "1 synced")
 			}
 			return err
 		})
@@ -130,7 +130,7 @@ func TestInit_CorrectedName(t *testing.T) {
 		if err == nil {
 			t.Fatal("it was accepted")
 		}
-		if err := says(err.Error(), words...); err != nil {
+		if err := checkContains(err.Error(), words...); err != nil {
 			t.Error(err)
 		}
 		if _, err := os.Stat(config); err == nil {

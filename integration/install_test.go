@@ -39,14 +39,14 @@ func installSites(t *testing.T, net *cable, lines []string) (sites []*host) {
 		case strings.HasPrefix(line, "fanoutctl init "):
 			t.Log(add(line).run(line))
 		case line == "fanoutd join …":
-			add(printed).leave(strings.TrimSpace(printed))
+			add(printed).runInBackground(strings.TrimSpace(printed))
 		case strings.HasPrefix(line, "fanoutd "):
-			sites[0].leave(line)
+			sites[0].runInBackground(line)
 		default:
 			printed = sites[0].run(line)
 		}
 	}
-	sites[0].prints("fanoutctl tree", "3 sites: 3 synced")
+	sites[0].waitOutput("fanoutctl tree", "3 sites: 3 synced")
 	return sites
 }
 
@@ -61,12 +61,12 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 	sites := installSites(t, net, readme[0])
 	hq, gd := sites[0].withPodman(), sites[1]
 	for _, h := range sites {
-		h.prints("cat /etc/fanout/fanoutd.yaml", `(?s)cert: .*records: signed`)
+		h.waitOutput("cat /etc/fanout/fanoutd.yaml", `(?s)cert: .*records: signed`)
 	}
-	hq.prints("fanoutctl access list", "admin  root")
+	hq.waitOutput("fanoutctl access list", "admin  root")
 	for _, h := range sites {
-		h.hasProblems()
-		h.hasNoWarnings()
+		h.waitProblems()
+		h.waitNoWarnings()
 	}
 	for _, program := range []string{"containerd", "ctr", "podman"} {
 		if _, err := exec.LookPath(program); err != nil {
@@ -81,13 +81,13 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 		hq.run(line)
 	}
 	node := net.host("node").withPodman()
-	node.add("etc/containerd/config.toml", containerdConfig)
-	node.leave("containerd")
-	node.prints("ctr version", "Server")
-	node.fails("fanoutctl node check", "not set up as a node")
+	node.appendFile("etc/containerd/config.toml", containerdConfig)
+	node.runInBackground("containerd")
+	node.waitOutput("ctr version", "Server")
+	node.requireFails("fanoutctl node check", "not set up as a node")
 	setUp := func() { // as ssh does
 		t.Helper()
-		node.add("root/nodes.sh", hq.run("cat nodes.sh"))
+		node.appendFile("root/nodes.sh", hq.run("cat nodes.sh"))
 		node.run("sh nodes.sh")
 		node.run("rm nodes.sh")
 	}
@@ -98,10 +98,10 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 	whileCut := func() {
 		t.Helper()
 		hq.run("ip link set eth0 down")
-		node.pulls("team/app:1")
-		node.passesCheck("hq/guangdong", hqRegistry)
+		node.requirePulls("team/app:1")
+		node.requireNodeCheck("hq/guangdong", hqRegistry)
 		hq.run("ip link set eth0 up")
-		hq.prints("fanoutctl tree", "3 sites: 3 synced")
+		hq.waitOutput("fanoutctl tree", "3 sites: 3 synced")
 	}
 	whileCut()
 
@@ -112,56 +112,56 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 	setUp()
 	node.run(ctrPull + "docker.io/library/cache:7")
 	node.run(podmanPull + "docker.io/library/cache:7")
-	node.fails(ctrPull+"docker.io/library/other:1", "gd-a|not found")
-	node.passesCheck("hq/guangdong", hqRegistry, "docker.io")
+	node.requireFails(ctrPull+"docker.io/library/other:1", "gd-a|not found")
+	node.requireNodeCheck("hq/guangdong", hqRegistry, "docker.io")
 
 	hq.run("fanoutctl ca rotate --dir /etc/fanout/ca") // all sites renew their certificates
 	for _, h := range sites {
-		h.prints("grep -c BEGIN /etc/fanout/ca.crt", "2")
+		h.waitOutput("grep -c BEGIN /etc/fanout/ca.crt", "2")
 	}
 	whileCut()
-	gd.fails("fanoutctl mirror gd-a --runtime podman", "--name")
-	node.fails("podman push "+node.build("team/own:1")+" gd.example.com:5000/team/own:1", "denied|403")
+	gd.requireFails("fanoutctl mirror gd-a --runtime podman", "--name")
+	node.requireFails("podman push "+node.build("team/own:1")+" gd.example.com:5000/team/own:1", "denied|403")
 
 	// The node trusts headquarters and reaches it, so only its files keep it from pulling the release there.
 	hq.run("cp -r /etc/docker " + node.dir + "/etc")
-	hq.add("root/policy.yaml", "{apiVersion: fanout/v1, kind: Policy, metadata: {name: prod}, spec: {repositories: [prod/**], delivery: staged}}")
+	hq.appendFile("root/policy.yaml", "{apiVersion: fanout/v1, kind: Policy, metadata: {name: prod}, spec: {repositories: [prod/**], delivery: staged}}")
 	hq.run("fanoutctl policy apply -f policy.yaml")
 	release := hq.build("prod/web:2")
 	hq.run("podman push " + release)
-	hq.prints("sh -c 'fanoutctl where prod/web:2; true'", `gd-a .* held`)
-	node.fails(ctrPull+release, "wave")
-	node.fails(podmanPull+release, "wave")
+	hq.waitOutput("sh -c 'fanoutctl where prod/web:2; true'", `gd-a .* held`)
+	node.requireFails(ctrPull+release, "wave")
+	node.requireFails(podmanPull+release, "wave")
 	hq.run("fanoutctl promote prod/web:2 --yes --wait")
-	node.pulls("prod/web:2")
+	node.requirePulls("prod/web:2")
 
 	// With the usual mirror setting, the node would have got the release early. The check finds that.
 	const hostsFile = "/etc/containerd/certs.d/" + hqRegistry + "/hosts.toml"
 	node.run("sed -i '/^server/s/gd.example/hq.example/' " + hostsFile)
-	node.fails("fanoutctl node check -o json", `"cause": "fallback"`)
+	node.requireFails("fanoutctl node check -o json", `"cause": "fallback"`)
 	setUp()
 
 	// A city stores images under other names, and gets only some. A person sets up the node for it, on the node itself.
 	sz := net.host("sz-a")
-	sz.add("root/sz.yaml", `{subscribe: {repositories: ["team/**"]}, registry: {names: [{match: "**", as: "mirror/**"}]}}`)
+	sz.appendFile("root/sz.yaml", `{subscribe: {repositories: ["team/**"]}, registry: {names: [{match: "**", as: "mirror/**"}]}}`)
 	const city = "fanoutctl token create --group hq/guangdong/sz --site sz-a --registry-host "
-	hq.fails(city+"hq.example.com", "host of site hq-a")
-	sz.leave(strings.TrimSpace(hq.run(city+"sz.example.com")) + " --settings sz.yaml")
-	hq.prints("fanoutctl where team/app:1", `sz-a .* delivered`)
-	hq.add("etc/fanout/access.yaml", "  - {role: operator, users: [carol]}\n")
+	hq.requireFails(city+"hq.example.com", "host of site hq-a")
+	sz.runInBackground(strings.TrimSpace(hq.run(city+"sz.example.com")) + " --settings sz.yaml")
+	hq.waitOutput("fanoutctl where team/app:1", `sz-a .* delivered`)
+	hq.appendFile("etc/fanout/access.yaml", "  - {role: operator, users: [carol]}\n")
 	hq.run("fanoutctl access apply -f /etc/fanout/access.yaml")
 	node.run(hq.run("fanoutctl token create --user carol"))
-	node.fails("fanoutctl token create --user root", "admin")
+	node.requireFails("fanoutctl token create --user root", "admin")
 	mirror := func(flags string) {
 		node.run("fanoutctl mirror sz-a --dir / --runtime containerd" + flags)
 		node.run("fanoutctl mirror sz-a --dir / --runtime podman" + flags)
 	}
 	mirror("")
-	node.pulls("team/app:1")
-	node.passesCheck("hq/guangdong/sz", hqRegistry)
-	node.fails(ctrPull+release, "subscribe")
-	node.fails(podmanPull+release, "subscribe")
+	node.requirePulls("team/app:1")
+	node.requireNodeCheck("hq/guangdong/sz", hqRegistry)
+	node.requireFails(ctrPull+release, "subscribe")
+	node.requireFails(podmanPull+release, "subscribe")
 	mirror(" --parent")
 	hq.run("ip link set eth0 down")
-	node.pulls("prod/web:2")
+	node.requirePulls("prod/web:2")
 }

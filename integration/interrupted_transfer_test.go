@@ -25,15 +25,15 @@ func TestKilledInMidBlobOnlyPiecesInFlightComeAgain_Long(t *testing.T) {
 			}
 			before := hq.link.down.Load()
 			digest := push(t, hq, "app/big:1", image(t, size, 1))
-			hq.link.crossing(t, before, 6*mib)
+			hq.link.waitCarried(t, before, 6*mib)
 			sites[tt.killed].kill()
 			if n := hq.link.down.Load() - before; n > 12*mib {
 				t.Errorf("%d bytes had crossed already: killed too late to show anything", n)
 			}
-			hq.link.free()
+			hq.link.unthrottle()
 			sites[tt.killed].start()
-			shows(t, sites["gd-a"], "app/big:1", digest)
-			between(t, "killed "+tt.name, hq.link.down.Load()-before, size, framed(size)+streams*piece+buffered)
+			waitServes(t, sites["gd-a"], "app/big:1", digest)
+			requireBytesBetween(t, "killed "+tt.name, hq.link.down.Load()-before, size, maxLinkBytes(size)+streams*piece+buffered)
 		})
 	}
 }
@@ -83,7 +83,7 @@ func TestRootOfHeadquartersKilledDuringCascade_Long(t *testing.T) {
 		}
 		for _, s := range sites {
 			if s != root {
-				shows(t, s, ref, digest)
+				waitServes(t, s, ref, digest)
 			}
 		}
 	}
@@ -92,7 +92,7 @@ func TestRootOfHeadquartersKilledDuringCascade_Long(t *testing.T) {
 	root.start()
 	for ref, digest := range digests {
 		for _, s := range sites {
-			shows(t, s, ref, digest)
+			waitServes(t, s, ref, digest)
 		}
 	}
 }

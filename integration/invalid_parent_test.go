@@ -151,7 +151,7 @@ func groupSays(t testing.TB, s *site, words ...string) {
 		var tree struct {
 			Groups []struct{ Group, State, Reason string }
 		}
-		out, err := s.ask(&tree, "tree", "group", s.group)
+		out, err := s.getDocument(&tree, "tree", "group", s.group)
 		if err != nil {
 			return err
 		}
@@ -160,7 +160,7 @@ func groupSays(t testing.TB, s *site, words ...string) {
 				if g.State != "degraded" {
 					return fmt.Errorf("%+v", g)
 				}
-				return says(g.Reason, words...)
+				return checkContains(g.Reason, words...)
 			}
 		}
 		return fmt.Errorf("%s", out)
@@ -180,11 +180,11 @@ func TestParentSendsHugeMessages(t *testing.T) {
 		return records(h, 1, &treev1.Records{Records: []*catalogv1.Record{r}})
 	})}
 	addr, right := bad.serve(t), newGate(t, hq.fabric)
-	gd := lay(t, hq, spec{name: "gd-a", group: "hq/gd"})
+	gd := prepareSite(t, hq, spec{name: "gd-a", group: "hq/gd"})
 	gd.parents = []string{addr, right.addr}
 	gd.start()
 	t.Cleanup(gd.stop)
-	entire(t, gd, "app/web", "1", first)
+	waitComplete(t, gd, "app/web", "1", first)
 
 	right.set(true)
 	groupSays(t, gd, "not attached to a parent", addr, "larger than max")
@@ -198,10 +198,10 @@ func TestParentSendsHugeMessages(t *testing.T) {
 	if after := gd.resident(); after > before+48<<20 {
 		t.Errorf("the process grew from %d to %d bytes", before, after)
 	}
-	entire(t, gd, "app/web", "1", first)
+	waitComplete(t, gd, "app/web", "1", first)
 
 	second := push(t, hq, "app/web:2", image(t, 16<<10, 1))
 	right.set(false)
-	entire(t, gd, "app/web", "2", second)
-	treeSays(t, hq, gd.name, "synced")
+	waitComplete(t, gd, "app/web", "2", second)
+	waitSiteState(t, hq, gd.name, "synced")
 }

@@ -21,10 +21,10 @@ func TestJoin_ServiceLater_Long(t *testing.T) {
 		const ready = "fanoutd --config /etc/fanout/fanoutd.yaml --ready"
 		h := net.packagedHost(tt.site)
 		line := strings.TrimSpace(hq.run("fanoutctl token create --group hq/"+tt.site+" --site "+tt.site)) + tt.flags
-		h.add("root/join.sh", "echo $$ >pid; exec "+line+" 2>log")
-		h.leave("sh join.sh")
-		h.prints(ready, "ready")
-		if err := says(h.run("cat log"), "after a reboot", "the same command with --service", tt.alsoRun); err != nil {
+		h.appendFile("root/join.sh", "echo $$ >pid; exec "+line+" 2>log")
+		h.runInBackground("sh join.sh")
+		h.waitOutput(ready, "ready")
+		if err := checkContains(h.run("cat log"), "after a reboot", "the same command with --service", tt.alsoRun); err != nil {
 			t.Error(err)
 		}
 		h.run(`sh -c "kill $(cat pid); tail --pid $(cat pid) -f /dev/null"`)
@@ -33,7 +33,7 @@ func TestJoin_ServiceLater_Long(t *testing.T) {
 		if tt.alsoRun != "" {
 			h.run(tt.alsoRun)
 		}
-		h.prints("systemctl is-active fanoutd", "^active")
-		h.prints(ready, "ready")
+		h.waitOutput("systemctl is-active fanoutd", "^active")
+		h.waitOutput(ready, "ready")
 	}
 }

@@ -74,7 +74,7 @@ func TestKillsDuringCascade_Long(t *testing.T) {
 		order[d.String()] = i
 		versions = append(versions, img)
 	}
-	stopWatching := sync.OnceFunc(neverOlder(t, sites, moving, order))
+	stopWatching := sync.OnceFunc(watchNeverOlder(t, sites, moving, order))
 	defer stopWatching()
 
 	p := &pushes{t: t, acked: map[string]string{}}
@@ -83,7 +83,7 @@ func TestKillsDuringCascade_Long(t *testing.T) {
 		for i := range perRound {
 			at := slices.Clone(hq)
 			rnd.Shuffle(len(at), func(i, j int) { at[i], at[j] = at[j], at[i] })
-			p.push(fmt.Sprintf("app/web-%d:%d", i, round), with(t, image(t, 1<<10, 1), layer(t, layerSize)), at...)
+			p.push(fmt.Sprintf("app/web-%d:%d", i, round), withLayers(t, image(t, 1<<10, 1), layer(t, layerSize)), at...)
 		}
 		next := versions[2*round : 2*round+2]
 		p.wg.Go(func() {
@@ -121,13 +121,13 @@ func TestKillsDuringCascade_Long(t *testing.T) {
 	begin := time.Now()
 	for ref, digest := range p.acked {
 		for _, s := range sites {
-			eventually(t, s.name+" shows "+ref, func() error { return head(t, s, ref, digest) })
+			eventually(t, s.name+" shows "+ref, func() error { return checkServes(t, s, ref, digest) })
 		}
 	}
 	t.Logf("all was everywhere %s after the last push was acknowledged", time.Since(begin).Round(time.Millisecond))
 	for ref, digest := range p.acked {
 		for _, s := range sites {
-			whole(t, s, ref, digest)
+			requireComplete(t, s, ref, digest)
 		}
 	}
 	stopWatching()
@@ -146,7 +146,7 @@ func TestKillsDuringCascade_Long(t *testing.T) {
 			breaks += s.link.breaks.Load()
 		}
 		must := g.receivers * p.bytes
-		most := framed(must) + breaks*(largeAtOnce*streams*piece+buffered) + int64(g.lost)*perRound*layerSize
+		most := maxLinkBytes(must) + breaks*(largeAtOnce*streams*piece+buffered) + int64(g.lost)*perRound*layerSize
 		t.Logf("links of %s: %.1f MiB crossed, %.1f MiB had to at most, %d breaks in mid transfer, %d members lost with what they alone had; bound %.1f MiB",
 			g.name, float64(down)/mib, float64(must)/mib, breaks, g.lost, float64(most)/mib)
 		if down > most {

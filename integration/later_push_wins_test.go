@@ -18,18 +18,18 @@ func TestLaterPushWins_Long(t *testing.T) {
 	m, _ := startMasters(t, true)
 	const ref = "app/web:latest"
 	m.push(m.a, ref)
-	m.equal(m.a, m.b, m.gd)
+	m.waitServeAll(m.a, m.b, m.gd)
 	for _, root := range []*site{m.a, m.b} {
 		t.Run("delivered, root "+root.name, func(t *testing.T) {
 			m := &masters{t, m.a, m.b, m.w, m.gd, m.expected}
-			m.lead(root)
+			m.makeRoot(root)
 			for _, first := range []*site{m.a, m.b} {
 				m.push(first, ref)
-				m.equal(m.other(first))
+				m.waitServeAll(m.other(first))
 				m.push(m.other(first), ref)
-				m.equal(m.a, m.b, m.gd)
+				m.waitServeAll(m.a, m.b, m.gd)
 			}
-			m.peace()
+			m.requireNoConflicts()
 		})
 		for _, tt := range []struct {
 			name           string
@@ -37,25 +37,25 @@ func TestLaterPushWins_Long(t *testing.T) {
 		}{{"the second is stopped", m.a, m.b}, {"the first is stopped", m.b, m.b}} {
 			t.Run(tt.name+", root "+root.name, func(t *testing.T) {
 				m := &masters{t, m.a, m.b, m.w, m.gd, m.expected}
-				m.lead(root)
+				m.makeRoot(root)
 				tt.stopped.signal(syscall.SIGSTOP)
 				begin, before := time.Now(), m.expected[ref]
 				m.push(tt.first, ref)
 				earlier := m.expected[ref]
 				if tt.first != tt.stopped {
-					m.published(tt.first, ref) // the other agent and the witness are a majority
+					m.waitPublished(tt.first, ref) // the other agent and the witness are a majority
 				}
 				time.Sleep(time.Until(begin.Add(clockBound * 3 / 2))) // so that the times of the pushes decide
 				m.push(m.other(tt.first), ref)
 				later := m.expected[ref]
 				if tt.first == tt.stopped {
-					m.published(m.a, ref)
+					m.waitPublished(m.a, ref)
 				}
-				stop := sync.OnceFunc(neverOlder(t, map[string]*site{"gd-a": m.gd}, ref, map[string]int{before: 0, earlier: 1, later: 2}))
+				stop := sync.OnceFunc(watchNeverOlder(t, map[string]*site{"gd-a": m.gd}, ref, map[string]int{before: 0, earlier: 1, later: 2}))
 				defer stop()
 				tt.stopped.signal(syscall.SIGCONT)
-				m.equal(m.a, m.b, m.gd)
-				m.peace()
+				m.waitServeAll(m.a, m.b, m.gd)
+				m.requireNoConflicts()
 				stop()
 			})
 		}

@@ -80,7 +80,7 @@ func breakRoots(ctx context.Context, t *testing.T, members []*site, rng *rand.Ra
 	for i := 0; ctx.Err() == nil && !done(i); i++ {
 		root := ""
 		eventually(t, "a root", func() error {
-			if root = members[rng.IntN(len(members))].leads(); root == "" && ctx.Err() == nil {
+			if root = members[rng.IntN(len(members))].rootName(); root == "" && ctx.Err() == nil {
 				return fmt.Errorf("there is none")
 			}
 			return nil

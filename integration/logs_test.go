@@ -110,7 +110,7 @@ func TestNothingSecretIsSaid(t *testing.T) {
 		t.Fatalf("promote: %s", out)
 	}
 	eventually(t, "a notification fails", func() error {
-		if hq.logged("failed to send a notification") {
+		if hq.hasLogged("failed to send a notification") {
 			return nil
 		}
 		return errors.New("none failed yet")

@@ -67,19 +67,19 @@ func TestLostRegistries_Long(t *testing.T) {
 	digests["app/web:moves"] = push(t, hq, "app/web:moves", old)
 	digests["app/web:goes"] = push(t, hq, "app/web:goes", image(t, 1<<14, 1))
 	for ref, digest := range digests {
-		hq.quiet(ref, digest)
+		hq.waitDeliveredEverywhere(ref, digest)
 	}
 	all := func(what string) {
 		t.Helper()
 		for ref, digest := range digests {
 			for _, s := range []string{"hq-a", "hq-b", "gd-a"} {
-				shows(t, sites[s], ref, digest)
+				waitServes(t, sites[s], ref, digest)
 			}
 		}
 		eventually(t, what+": the deleted tag is nowhere", func() error {
 			for _, s := range []string{"hq-a", "hq-b", "gd-a"} {
 				if _, ok := digests["app/web:goes"]; !ok {
-					if err := gone(t, sites[s], "app/web:goes"); err != nil {
+					if err := checkGone(t, sites[s], "app/web:goes"); err != nil {
 						return err
 					}
 				}
@@ -118,7 +118,7 @@ func TestLostRegistries_Long(t *testing.T) {
 	// counters are valid.
 	digests["app/web:more"] = push(t, hq, "app/web:more", image(t, 1<<14, 1))
 	all("pushed after the marker")
-	stop := neverOlder(t, map[string]*site{"hq-b": sites["hq-b"], "gd-a": sites["gd-a"]}, "app/web:moves", order)
+	stop := watchNeverOlder(t, map[string]*site{"hq-b": sites["hq-b"], "gd-a": sites["gd-a"]}, "app/web:moves", order)
 	hq.own.kill()
 	if err := os.RemoveAll(hq.own.Dir); err != nil {
 		t.Fatal(err)
@@ -130,7 +130,7 @@ func TestLostRegistries_Long(t *testing.T) {
 	all("restored")
 	stop()
 	eventually(t, "it is reported", func() error {
-		out, _ := hq.ask(nil, "events")
+		out, _ := hq.getDocument(nil, "events")
 		if n := strings.Count(string(out), "RegistryLost"); n != 2 {
 			return fmt.Errorf("%d times", n)
 		}
@@ -147,7 +147,7 @@ func TestLostRegistries_Long(t *testing.T) {
 	delete(digests, "app/web:3")
 	eventually(t, "the deletion arrives", func() error {
 		for _, s := range []string{"hq-a", "hq-b", "gd-a"} {
-			if err := gone(t, sites[s], "app/web:3"); err != nil {
+			if err := checkGone(t, sites[s], "app/web:3"); err != nil {
 				return err
 			}
 		}
@@ -167,17 +167,17 @@ func TestLostMemoryReadsThePastFirst_Long(t *testing.T) {
 	a, c := sites["hq-a"], sites["hq-c"]
 	const ref = "app/web:1"
 	digest := push(t, a, ref, image(t, 1<<10, 1))
-	a.quiet(ref, digest)
-	a.does("unpublish", ref)
-	eventually(t, "the deletion arrives", func() error { return gone(t, c, ref) })
-	many, last := tags(t, a, "app/many", 150)
-	a.quiet(last, many)
-	a.does("undo", ref)
-	a.quiet(ref, digest)
-	lose("", c)
-	vote(t, a, "hq-a", "hq-b", "hq-c")
-	a.quiet(last, many)
-	a.quiet(ref, digest)
+	a.waitDeliveredEverywhere(ref, digest)
+	a.mustCtl("unpublish", ref)
+	eventually(t, "the deletion arrives", func() error { return checkGone(t, c, ref) })
+	many, last := pushManyTags(t, a, "app/many", 150)
+	a.waitDeliveredEverywhere(last, many)
+	a.mustCtl("undo", ref)
+	a.waitDeliveredEverywhere(ref, digest)
+	destroyGroup("", c)
+	waitVoters(t, a, "hq-a", "hq-b", "hq-c")
+	a.waitDeliveredEverywhere(last, many)
+	a.waitDeliveredEverywhere(ref, digest)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if n := strings.Count(c.log.String(), `"action":"remove"`); n != 1 {

@@ -36,12 +36,12 @@ func loseTheDisk(t *testing.T, lost, survivor *site) {
 	loseData(lost)
 	eventually(t, survivor.name+" has lost its leadership", func() error {
 		out, _ := survivor.ctl("doctor", "--here", "-o", "json")
-		return says(string(out), "the group has no root")
+		return checkContains(string(out), "the group has no root")
 	})
 	lost.start()
 	eventually(t, "doctor says what was lost", func() error {
 		out, _ := survivor.ctl("doctor", "--here", "-o", "json")
-		return says(string(out), "the disk of "+lost.name+" was lost", "can never elect a root", "A group that lost its majority for good")
+		return checkContains(string(out), "the disk of "+lost.name+" was lost", "can never elect a root", "A group that lost its majority for good")
 	})
 }
 
@@ -58,29 +58,29 @@ func TestMajorityLostForGood_Long(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq", counted: true}, spec{name: "gd-a", group: "hq/gd", registry: true}, spec{name: "gd-b", group: "hq/gd", registry: true})
 		hq, a, b := sites["hq-a"], sites["gd-a"], sites["gd-b"]
 		digest := push(t, hq, "app/web:1", image(t, 4*chatter, 2))
-		hq.quiet("app/web:1", digest)
+		hq.waitDeliveredEverywhere("app/web:1", digest)
 		loseTheDisk(t, b, a)
 		before := hq.link.down.Load()
 		foundAgain(t, a, b)
 		next := push(t, hq, "app/web:2", image(t, 1<<14, 1))
 		for _, s := range []*site{a, b} {
-			shows(t, s, "app/web:2", next)
-			shows(t, s, "app/web:1", digest)
+			waitServes(t, s, "app/web:2", next)
+			waitServes(t, s, "app/web:1", digest)
 		}
-		between(t, "from headquarters", hq.link.down.Load()-before, 0, 4*chatter)
+		requireBytesBetween(t, "from headquarters", hq.link.down.Load()-before, 0, 4*chatter)
 	})
 	t.Run("Headquarters", func(t *testing.T) {
 		t.Parallel()
 		sites := start(t, spec{name: "hq-a", group: "hq", registry: true, counted: true}, spec{name: "hq-b", group: "hq", registry: true, counted: true}, spec{name: "gd-a", group: "hq/gd", registry: true})
 		a, b, gd := sites["hq-a"], sites["hq-b"], sites["gd-a"]
 		digest := push(t, a, "app/web:1", image(t, 4*chatter, 2))
-		a.quiet("app/web:1", digest)
+		a.waitDeliveredEverywhere("app/web:1", digest)
 		loseTheDisk(t, b, a)
 		saved := filepath.Join(t.TempDir(), "catalog")
-		a.does("catalog", "save", saved)
+		a.mustCtl("catalog", "save", saved)
 		before := a.link.down.Load() + b.link.down.Load()
 		foundAgain(t, a, b)
-		a.does("catalog", "restore", saved)
+		a.mustCtl("catalog", "restore", saved)
 		next := push(t, b, "app/web:2", image(t, 1<<14, 1))
 		eventually(t, "what is pushed then is published", func() error {
 			if _, code := a.ctl("publish", "app/web:2"); code != 0 {
@@ -89,10 +89,10 @@ func TestMajorityLostForGood_Long(t *testing.T) {
 			return nil
 		})
 		for _, s := range []*site{a, b, gd} {
-			shows(t, s, "app/web:2", next)
-			shows(t, s, "app/web:1", digest)
+			waitServes(t, s, "app/web:2", next)
+			waitServes(t, s, "app/web:1", digest)
 		}
-		between(t, "from both masters", a.link.down.Load()+b.link.down.Load()-before, 0, 4*chatter)
+		requireBytesBetween(t, "from both masters", a.link.down.Load()+b.link.down.Load()-before, 0, 4*chatter)
 	})
 }
 

@@ -17,19 +17,19 @@ func TestTwoMastersWithoutAWitness_Long(t *testing.T) {
 	t.Parallel()
 	m, _ := startMasters(t, false)
 	m.push(m.a, "app/web:1")
-	m.equal(m.a, m.b, m.gd)
+	m.waitServeAll(m.a, m.b, m.gd)
 	const words = "two members and no witness: while either is down, nothing is published; a third member, such as a witness, ends that"
 	for _, s := range []*site{m.a, m.b} {
-		eventually(t, "tree says what two can't survive", func() error { return says(s.does("tree"), words) })
+		eventually(t, "tree says what two can't survive", func() error { return checkContains(s.mustCtl("tree"), words) })
 		var doc struct {
 			Groups []struct{ Group, State, Reason string }
 		}
-		s.document(&doc, "tree", "hq")
+		s.ctlJSON(&doc, "tree", "hq")
 		if g := doc.Groups[0]; g.Group != "hq" || g.State != "synced" || g.Reason != words {
 			t.Errorf("tree -o json says %+v", g)
 		}
 		out, code := s.ctl("doctor")
-		if err := says(string(out), "two members with a vote: while either is down, nothing is published", "a witness"); err != nil || code != 0 {
+		if err := checkContains(string(out), "two members with a vote: while either is down, nothing is published", "a witness"); err != nil || code != 0 {
 			t.Errorf("doctor: exit %d: %v", code, err)
 		}
 	}
@@ -47,9 +47,9 @@ func TestTwoMastersWithoutAWitness_Long(t *testing.T) {
 			if err := json.NewDecoder(resp.Body).Decode(&checks); err != nil {
 				return err
 			}
-			return says(checks["raft"], "the group has no root now")
+			return checkContains(checks["raft"], "the group has no root now")
 		})
-		other.knowsAlone("app/web:1", s.name)
+		other.requireLocalStatus("app/web:1", s.name)
 		if _, code := other.ctl("publish", "app/web:without-"+s.name, "--timeout", "3s"); code == 0 {
 			t.Error("something was published by one of two")
 		}
@@ -57,7 +57,7 @@ func TestTwoMastersWithoutAWitness_Long(t *testing.T) {
 			t.Errorf("the province's registry: %v", err)
 		}
 		s.start()
-		m.equal(m.a, m.b, m.gd)
-		m.peace()
+		m.waitServeAll(m.a, m.b, m.gd)
+		m.requireNoConflicts()
 	}
 }

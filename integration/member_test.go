@@ -13,7 +13,7 @@ import (
 // newcomer configures another member of a group, whose file lists itself and others.
 func newcomer(t testing.TB, name string, lists ...*site) *site {
 	t.Helper()
-	s := lay(t, lists[0], spec{name: name, group: lists[0].group})
+	s := prepareSite(t, lists[0], spec{name: name, group: lists[0].group})
 	s.parents = lists[0].parents
 	s.members = append([]*site{s}, lists...)
 	t.Cleanup(func() {
@@ -34,7 +34,7 @@ func TestMembers_GrowAndShrink_Long(t *testing.T) {
 	a := start(t, spec{name: "hq-a", group: "hq"})["hq-a"]
 	b := newcomer(t, "hq-b", a)
 	c := newcomer(t, "hq-c", b) // its file does not list the root
-	gd := lay(t, a, spec{name: "gd-a", group: "hq/guangdong"})
+	gd := prepareSite(t, a, spec{name: "gd-a", group: "hq/guangdong"})
 	gd.parents = append(gd.parents, b.fabric, c.fabric)
 	gd.start()
 	t.Cleanup(gd.stop)
@@ -47,12 +47,12 @@ func TestMembers_GrowAndShrink_Long(t *testing.T) {
 		digest := push(t, at, ref, image(t, 32<<10, 2))
 		digests = append(digests, digest)
 		for _, s := range append(others, at, gd) {
-			shows(t, s, ref, digest)
+			waitServes(t, s, ref, digest)
 		}
 	}
 	pushed(a)
 	for _, s := range []*site{b, c} {
-		out := a.does("member", "add", s.name, s.raft)
+		out := a.mustCtl("member", "add", s.name, s.raft)
 		if !strings.Contains(out, "can join") {
 			t.Errorf("member add: %s", out)
 		}
@@ -63,23 +63,23 @@ func TestMembers_GrowAndShrink_Long(t *testing.T) {
 		pushed(a) // does not wait for members that have not joined yet
 		s.start()
 	}
-	vote(t, a, "hq-a", "hq-b", "hq-c")
+	waitVoters(t, a, "hq-a", "hq-b", "hq-c")
 	for i, digest := range digests {
 		for _, s := range []*site{b, c} {
-			shows(t, s, fmt.Sprint("team/app:", i), digest)
+			waitServes(t, s, fmt.Sprint("team/app:", i), digest)
 		}
 	}
-	if out := b.does("member", "add", "hq-c", c.raft); !strings.Contains(out, "already a member") {
+	if out := b.mustCtl("member", "add", "hq-c", c.raft); !strings.Contains(out, "already a member") {
 		t.Errorf("added twice: %s", out)
 	}
 	pushed(b, a, c)
 
 	for _, name := range []string{"hq-c", "hq-b"} {
-		if out := a.does("member", "lead", name); out != name+" is the root\n" {
+		if out := a.mustCtl("member", "lead", name); out != name+" is the root\n" {
 			t.Errorf("lead: %q", out)
 		}
 		eventually(t, name+" leads", func() error {
-			if now := c.leads(); now != name {
+			if now := c.rootName(); now != name {
 				return fmt.Errorf("%s leads", now)
 			}
 			return nil
@@ -91,12 +91,12 @@ func TestMembers_GrowAndShrink_Long(t *testing.T) {
 	begin := time.Now()
 	_ = b.cmd.Process.Signal(syscall.SIGTERM)
 	eventually(t, "another leads", func() error {
-		if now := a.leads(); now == "" || now == "hq-b" {
+		if now := a.rootName(); now == "" || now == "hq-b" {
 			return fmt.Errorf("%q leads", now)
 		}
 		return nil
 	})
-	t.Logf("%s leads %s after SIGTERM to hq-b", a.leads(), time.Since(begin).Round(time.Millisecond))
+	t.Logf("%s leads %s after SIGTERM to hq-b", a.rootName(), time.Since(begin).Round(time.Millisecond))
 	_ = b.cmd.Wait()
 	b.mu.Lock()
 	if log := b.log.String(); !strings.Contains(log, `"leadership was transferred"`) {
@@ -106,25 +106,25 @@ func TestMembers_GrowAndShrink_Long(t *testing.T) {
 	pushed(a, c)
 	b.start()
 	b.waitReady() // it has had a vote all the time, and the next command needs it
-	vote(t, a, "hq-a", "hq-b", "hq-c")
+	waitVoters(t, a, "hq-a", "hq-b", "hq-c")
 
 	// Back to one member: the founder is removed first, and the current root removes itself.
-	a.does("member", "lead", "hq-a")
-	a.does("member", "remove", "hq-a")
-	vote(t, b, "hq-b", "hq-c")
-	a.saysRemoved()
+	a.mustCtl("member", "lead", "hq-a")
+	a.mustCtl("member", "remove", "hq-a")
+	waitVoters(t, b, "hq-b", "hq-c")
+	a.waitRemoved()
 	pushed(b, c)
 	eventually(t, "the tree says what a group of two can't survive", func() error {
-		return says(b.does("tree"), "two members and no witness", "nothing is published")
+		return checkContains(b.mustCtl("tree"), "two members and no witness", "nothing is published")
 	})
-	c.does("member", "remove", "hq-c")
-	vote(t, b, "hq-b")
-	if err := says(b.does("events"), "MemberRemoved", "hq-c was removed from hq, by local"); err != nil {
+	c.mustCtl("member", "remove", "hq-c")
+	waitVoters(t, b, "hq-b")
+	if err := checkContains(b.mustCtl("events"), "MemberRemoved", "hq-c was removed from hq, by local"); err != nil {
 		t.Error(err)
 	}
-	c.saysRemoved()
+	c.waitRemoved()
 	pushed(b)
-	shows(t, a, "team/app:0", digests[0]) // its registry still works
+	waitServes(t, a, "team/app:0", digests[0]) // its registry still works
 	if _, code := b.ctl("member", "remove", "hq-b"); code != 1 {
 		t.Errorf("the last member was removed: exit %d", code)
 	}
@@ -132,9 +132,9 @@ func TestMembers_GrowAndShrink_Long(t *testing.T) {
 	for _, s := range []*site{a, c} {
 		s.kill()
 		s.start()
-		s.saysRemoved()
+		s.waitRemoved()
 	}
-	vote(t, b, "hq-b")
+	waitVoters(t, b, "hq-b")
 	b.kill()
 	b.start()
 	b.waitReady()
@@ -145,10 +145,10 @@ func TestMembers_GrowAndShrink_Long(t *testing.T) {
 		}
 	}
 	// One of them is added again.
-	b.does("member", "add", "hq-c", c.raft)
-	vote(t, b, "hq-b", "hq-c")
+	b.mustCtl("member", "add", "hq-c", c.raft)
+	waitVoters(t, b, "hq-b", "hq-c")
 	pushed(c, b)
-	if err := says(b.does("events"), "MemberAdded", "hq-c at "+c.raft+" may join hq, by local"); err != nil {
+	if err := checkContains(b.mustCtl("events"), "MemberAdded", "hq-c at "+c.raft+" may join hq, by local"); err != nil {
 		t.Error(err)
 	}
 }
@@ -164,7 +164,7 @@ func TestMembers_ReplaceADeadMachine_Long(t *testing.T) {
 	a, b, c := hq["hq-a"], hq["hq-b"], hq["hq-c"]
 	first := push(t, a, "team/app:1", image(t, 32<<10, 2))
 	for _, s := range hq {
-		shows(t, s, "team/app:1", first)
+		waitServes(t, s, "team/app:1", first)
 	}
 	before, err := a.memberList()
 	if err != nil {
@@ -176,13 +176,13 @@ func TestMembers_ReplaceADeadMachine_Long(t *testing.T) {
 	}
 	digest := push(t, b, "team/app:2", image(t, 32<<10, 2))
 	c.start()
-	vote(t, a, "hq-a", "hq-b", "hq-c")
+	waitVoters(t, a, "hq-a", "hq-b", "hq-c")
 	after, err := a.memberList()
 	if err != nil || after["hq-c"].ID == before["hq-c"].ID {
 		t.Errorf("the server is the one it was: %v, %v", after["hq-c"], err)
 	}
-	shows(t, c, "team/app:2", digest)
-	shows(t, c, "team/app:1", first)
+	waitServes(t, c, "team/app:2", digest)
+	waitServes(t, c, "team/app:1", first)
 
 	c.kill()
 	eventually(t, "its death is seen", func() error {
@@ -195,10 +195,10 @@ func TestMembers_ReplaceADeadMachine_Long(t *testing.T) {
 	if out, code := a.ctl("member", "remove", "hq-b"); code != 1 || len(out) > 0 {
 		t.Errorf("one of two that live was removed: exit %d: %s", code, out)
 	}
-	a.does("member", "remove", "hq-c")
-	vote(t, a, "hq-a", "hq-b")
+	a.mustCtl("member", "remove", "hq-c")
+	waitVoters(t, a, "hq-a", "hq-b")
 	c.start()
-	c.saysRemoved()
+	c.waitRemoved()
 	c.kill()
 	for _, dir := range []string{"raft", "store"} {
 		if err := os.RemoveAll(filepath.Join(c.dir, dir)); err != nil {
@@ -206,9 +206,9 @@ func TestMembers_ReplaceADeadMachine_Long(t *testing.T) {
 		}
 	}
 	c.start()
-	c.saysRemoved()
-	shows(t, c, "team/app:1", first)
-	vote(t, a, "hq-a", "hq-b")
+	c.waitRemoved()
+	waitServes(t, c, "team/app:1", first)
+	waitVoters(t, a, "hq-a", "hq-b")
 	digest = push(t, a, "team/app:3", image(t, 32<<10, 2))
-	shows(t, b, "team/app:3", digest)
+	waitServes(t, b, "team/app:3", digest)
 }

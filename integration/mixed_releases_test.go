@@ -18,7 +18,7 @@ func TestSubscribeAcrossReleases_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	old := filepath.Join(released(t, storageFormats[0].commit), "fanoutd")
+	old := filepath.Join(releasePrograms(t, storageFormats[0].commit), "fanoutd")
 	for _, group := range [][]string{{"hq-a"}, {"gd-a"}, {"sz-a"}, {"hq-a", "gd-a"}, {"gd-a", "sz-a"}, {"hq-a", "sz-a"}} {
 		t.Run(strings.Join(group, " "), func(t *testing.T) {
 			use := func(s *site) {
@@ -35,15 +35,15 @@ func TestSubscribeAcrossReleases_Long(t *testing.T) {
 			hq, province, city := sites["hq-a"], sites["gd-a"], sites["sz-a"]
 			app := push(t, hq, "app/web:1", image(t, 1<<10, 1))
 			db := push(t, hq, "db/main:1", image(t, 1<<10, 1))
-			shows(t, city, "app/web:1", app)
-			city.resubscribed("app/**", "db/**")
-			shows(t, province, "db/main:1", db)
-			shows(t, city, "db/main:1", db)
+			waitServes(t, city, "app/web:1", app)
+			city.resubscribe("app/**", "db/**")
+			waitServes(t, province, "db/main:1", db)
+			waitServes(t, city, "db/main:1", db)
 			for _, ref := range []string{"app/web:1", "db/main:1"} {
-				shows(t, city, ref, push(t, hq, ref, image(t, 1<<10, 1)))
+				waitServes(t, city, ref, push(t, hq, ref, image(t, 1<<10, 1)))
 			}
-			city.resubscribed("db/**")
-			shows(t, city, "db/main:1", push(t, hq, "db/main:1", image(t, 1<<10, 1)))
+			city.resubscribe("db/**")
+			waitServes(t, city, "db/main:1", push(t, hq, "db/main:1", image(t, 1<<10, 1)))
 		})
 	}
 }
@@ -55,7 +55,7 @@ func TestSecuredAcrossReleases_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	old := released(t, storageFormats[0].commit)
+	old := releasePrograms(t, storageFormats[0].commit)
 	for _, olds := range [][]string{{"hq-a", "hq-b"}, {"hq-b"}, {"gd-a"}, {"sz-a"}} {
 		t.Run(strings.Join(olds, " "), func(t *testing.T) {
 			m := newMixed(t, old, olds...)
@@ -84,7 +84,7 @@ type mixed struct {
 }
 
 func newMixed(t *testing.T, old string, olds ...string) *mixed {
-	issue := authority(t)
+	issue := newAuthority(t)
 	m := &mixed{t: t, tools: []tool{{t, old}, {t, binaries}}, user: userFlags(issue("--user", "alice")), keys: filepath.Join(t.TempDir(), "trust")}
 	if out, err := exec.Command(filepath.Join(binaries, "fanoutctl"), "trust", "init", "--dir", m.keys).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -106,7 +106,7 @@ func newMixed(t *testing.T, old string, olds ...string) *mixed {
 // does runs a command of one release with the certificate of a user.
 func (m *mixed) does(c tool, at string, args ...string) []byte {
 	m.t.Helper()
-	return c.does(m.sites[at], slices.Concat(m.user, args)...)
+	return c.mustRun(m.sites[at], slices.Concat(m.user, args)...)
 }
 
 // delivers pushes an image at each master, and asks all agents about it with the commands of both releases.
@@ -117,7 +117,7 @@ func (m *mixed) delivers() {
 		ref := "app/web:" + strings.Repeat("i", m.n)
 		digest := push(m.t, m.sites[at], ref, image(m.t, 1<<14, 2))
 		for _, s := range m.sites {
-			shows(m.t, s, ref, digest)
+			waitServes(m.t, s, ref, digest)
 			for _, c := range m.tools {
 				if out := m.does(c, s.name, "tree"); !strings.Contains(string(out), "sz-a") {
 					m.t.Errorf("tree of %s at %s: %s", c.dir, s.name, out)
@@ -133,7 +133,7 @@ func (m *mixed) promotes(ref string) {
 	m.t.Helper()
 	digest := m.staged(ref)
 	m.does(m.tools[0], "hq-a", "promote", ref, "--yes", "--wait")
-	shows(m.t, m.sites["sz-a"], ref, digest)
+	waitServes(m.t, m.sites["sz-a"], ref, digest)
 }
 
 // staged pushes an image whose tag moves only with a rollout.
@@ -200,5 +200,5 @@ func (m *mixed) signedReceipts(old string) {
 		}
 		return nil
 	})
-	shows(t, m.sites["sz-a"], "prod/web:2", digest)
+	waitServes(t, m.sites["sz-a"], "prod/web:2", digest)
 }

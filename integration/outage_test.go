@@ -37,7 +37,7 @@ func TestProvinceWithItsCitiesDownDuringTenPushes_Long(t *testing.T) {
 	digests := map[string]string{}
 	for i := range 10 {
 		ref := fmt.Sprintf("app/web-%d:%d", i%3, i) // the shared layer is in three repositories
-		digests[ref] = push(t, hq, ref, with(t, image(t, 512<<10, 1), shared))
+		digests[ref] = push(t, hq, ref, withLayers(t, image(t, 512<<10, 1), shared))
 		blobs += 512 << 10
 	}
 	for _, s := range down {
@@ -45,18 +45,18 @@ func TestProvinceWithItsCitiesDownDuringTenPushes_Long(t *testing.T) {
 	}
 	for ref, digest := range digests {
 		for _, s := range down {
-			eventually(t, s.name+" shows "+ref, func() error { return head(t, s, ref, digest) })
+			eventually(t, s.name+" shows "+ref, func() error { return checkServes(t, s, ref, digest) })
 		}
 	}
 	for ref, digest := range digests {
-		hq.quiet(ref, digest)
+		hq.waitDeliveredEverywhere(ref, digest)
 		for _, s := range down {
-			whole(t, s, ref, digest)
+			requireComplete(t, s, ref, digest)
 		}
 	}
-	between(t, "from headquarters to the province", hq.link.down.Load()-before, blobs, framed(blobs)+chatter)
+	requireBytesBetween(t, "from headquarters to the province", hq.link.down.Load()-before, blobs, maxLinkBytes(blobs)+chatter)
 	// To two members and two cities. Each link carries the records and heartbeats of several receivers.
-	between(t, "from the province's members", province()-within, 4*blobs, framed(4*blobs)+4*chatter)
+	requireBytesBetween(t, "from the province's members", province()-within, 4*blobs, maxLinkBytes(4*blobs)+4*chatter)
 }
 
 // TestLargeLayerThroughThreeTiers_Long sends a layer of 512 MiB to a city. No process holds it in memory.
@@ -70,11 +70,11 @@ func TestLargeLayerThroughThreeTiers_Long(t *testing.T) {
 	begin := time.Now()
 	digest := push(t, hq, "app/large:1", generatedImage(t, 1, size, 1))
 	pushed := time.Now()
-	eventually(t, "the city shows it", func() error { return head(t, city, "app/large:1", digest) })
+	eventually(t, "the city shows it", func() error { return checkServes(t, city, "app/large:1", digest) })
 	arrived := time.Now()
-	whole(t, city, "app/large:1", digest)
+	requireComplete(t, city, "app/large:1", digest)
 	t.Logf("made and pushed in %s, at the city %s later, read there in %s; the province's agent had %d MiB resident at most",
-		pushed.Sub(begin).Round(time.Millisecond), arrived.Sub(pushed).Round(time.Millisecond), time.Since(arrived).Round(time.Millisecond), sites["gd-a"].peak()/mib)
+		pushed.Sub(begin).Round(time.Millisecond), arrived.Sub(pushed).Round(time.Millisecond), time.Since(arrived).Round(time.Millisecond), sites["gd-a"].peakMemory()/mib)
 }
 
 // TestRootSurvivesAShortStall: while one member is down, another one stalls for less than the election

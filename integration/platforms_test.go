@@ -55,8 +55,8 @@ func TestSomePlatforms(t *testing.T) {
 	)
 	hq, gd, sz := sites["hq-a"], sites["gd-a"], sites["sz-a"]
 	index, images := pushPlatforms(t, hq, "app/web:1", "amd64", "arm64", "s390x")
-	shows(t, sz, "app/web:1", index)
-	eventually(t, "the province shows the index", func() error { return head(t, gd, "app/web:1", index) })
+	waitServes(t, sz, "app/web:1", index)
+	eventually(t, "the province shows the index", func() error { return checkServes(t, gd, "app/web:1", index) })
 	has := func(s *site, want ...string) error {
 		for arch, digest := range images {
 			_, err := remote.Head(reference(t, s, "app/web@"+digest))
@@ -69,7 +69,7 @@ func TestSomePlatforms(t *testing.T) {
 	if err := has(gd, "amd64"); err != nil {
 		t.Error(err)
 	}
-	intact(t, gd, "app/web", images["amd64"])
+	requireIntact(t, gd, "app/web", images["amd64"])
 	if out, code := hq.ctl("verify", "gd-a"); code != 0 {
 		t.Errorf("verify: %d, %s", code, out)
 	}
@@ -81,11 +81,11 @@ func TestSomePlatforms(t *testing.T) {
 		return nil
 	})
 
-	if _, out, code := hq.says("promote", "app/web:1@"+images["arm64"], "--dry-run"); code == 0 || !strings.Contains(string(out), "is only platform linux/arm64 of app/web:1; promote the whole image as app/web:1") {
+	if _, out, code := hq.ctlWithStderr("promote", "app/web:1@"+images["arm64"], "--dry-run"); code == 0 || !strings.Contains(string(out), "is only platform linux/arm64 of app/web:1; promote the whole image as app/web:1") {
 		t.Errorf("the digest of a platform is promoted: %d, %s", code, out)
 	}
 	alone, _ := pushPlatforms(t, hq, "app/ibm:1", "s390x")
-	eventually(t, "the province shows an index of which it wants nothing", func() error { return head(t, gd, "app/ibm:1", alone) })
+	eventually(t, "the province shows an index of which it wants nothing", func() error { return checkServes(t, gd, "app/ibm:1", alone) })
 	const why = "none of the platforms that gd-a subscribes to (linux/amd64)"
 	eventually(t, "a site that has none of the platforms says so, and has nothing left to do", func() error {
 		where, _ := hq.ctl("where", "app/ibm:1", "-o", "json")
@@ -114,11 +114,11 @@ func TestSomePlatforms(t *testing.T) {
 	gd.start()
 	gd.waitReady()
 	eventually(t, "another platform comes", func() error { return has(gd, "amd64", "arm64") })
-	intact(t, gd, "app/web", images["arm64"])
+	requireIntact(t, gd, "app/web", images["arm64"])
 	gd.stop()
 	gd.extra = often
 	gd.start()
 	gd.waitReady()
 	eventually(t, "all platforms come", func() error { return has(gd, "amd64", "arm64", "s390x") })
-	shows(t, gd, "app/web:1", index)
+	waitServes(t, gd, "app/web:1", index)
 }

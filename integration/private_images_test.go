@@ -64,13 +64,13 @@ func TestPrivateImages_OnHosts_Long(t *testing.T) {
 		}
 		for _, login := range []pullLogin{{}, former} {
 			c.keepLogin(login)
-			c.node.passesCheck(c.group, hqRegistry)
+			c.node.requireNodeCheck(c.group, hqRegistry)
 		}
 	}
 	onlyTheRobotPulls(haikou)
 	haikou.pulls(privateImage, hainan)
 	haikou.onlyReads(robot)
-	haikou.node.fails(haikou.podmanLogin(wrong), unauthorized)
+	haikou.node.requireFails(haikou.podmanLogin(wrong), unauthorized)
 
 	// Shenzhen loses all other sites, and then its agent restarts.
 	const otherSites = "sh -ec 'for i in 1 2 3 4; do ip route %s unreachable 10.99.0.$i; done'"
@@ -83,11 +83,11 @@ func TestPrivateImages_OnHosts_Long(t *testing.T) {
 	// Both secrets work during a rotation. Shenzhen keeps the old one until its link is back.
 	rotated := pullLogin{robot.name, "Robot-secret-2"}
 	tree.setSecret("rotate", rotated)
-	hq.prints("fanoutctl pull-account list -o json", `"behind": \[\s*"sz-a"\s*\]`)
+	hq.waitOutput("fanoutctl pull-account list -o json", `"behind": \[\s*"sz-a"\s*\]`)
 	haikou.pulls(privateImage, robot)
 	haikou.pulls(privateImage, rotated)
 	hq.run("fanoutctl pull-account rotate 'robot$clusters' --finish")
-	hq.prints("fanoutctl pull-account list -o json", `"behind": \[\s*"sz-a"\s*\]`)
+	hq.waitOutput("fanoutctl pull-account list -o json", `"behind": \[\s*"sz-a"\s*\]`)
 	shenzhen.pulls(privateImage, robot)
 	shenzhen.site.run(fmt.Sprintf(otherSites, "del"))
 	tree.confirms()
@@ -114,20 +114,20 @@ func newClosedTree(t *testing.T) *closedTree {
 		}
 	}
 	hq := net.host("hq-a")
-	hq.add("etc/hosts", "10.99.0.1 hq.example.com\n")
+	hq.appendFile("etc/hosts", "10.99.0.1 hq.example.com\n")
 	harbor := hq.serveHarbor()
 	harbor.SetProject("library", harbortest.Project{Metadata: map[string]string{"public": "true"}})
 	harbor.SetProject("payroll", harbortest.Project{})
 	harbor.SetProject("legal", harbortest.Project{})
-	hq.add("root/admin-password", harbortest.AdministratorPassword)
+	hq.appendFile("root/admin-password", harbortest.AdministratorPassword)
 	hq.run("fanoutctl init --site hq-a --registry https://" + hqRegistry + " --registry-ca-file " + harborCA)
 	hq.run("fanoutctl harbor setup --write --password-file admin-password --url https://" + hqRegistry + " --ca-file " + harborCA)
-	hq.leave("fanoutd --config /etc/fanout/fanoutd.yaml")
+	hq.runInBackground("fanoutd --config /etc/fanout/fanoutd.yaml")
 
 	join := func(group, name string) *host {
 		site := net.host(name + "-a")
 		site.startAgent(hq.run(fmt.Sprintf("fanoutctl token create --group %s --site %s-a --registry-host %[2]s.example.com", group, name)))
-		hq.prints("fanoutctl tree", name+`-a .*synced`)
+		hq.waitOutput("fanoutctl tree", name+`-a .*synced`)
 		return site
 	}
 	join("hq/guangdong", "gd")
@@ -140,7 +140,7 @@ func newClosedTree(t *testing.T) *closedTree {
 	tree.haikou.site = join(tree.haikou.group, "hk")
 	tree.shenzhen.site = join(tree.shenzhen.group, "sz")
 
-	hq.add("root/closed.yaml", "{apiVersion: fanout/v1, kind: Group, metadata: {name: closed}, spec: {groups: ['hq/**'], pull: {private: login}}}")
+	hq.appendFile("root/closed.yaml", "{apiVersion: fanout/v1, kind: Group, metadata: {name: closed}, spec: {groups: ['hq/**'], pull: {private: login}}}")
 	hq.run("fanoutctl apply -f closed.yaml")
 	admin := hq.clientOf(hq, harborCA, pullLogin{harbortest.Administrator, harbortest.AdministratorPassword})
 	for _, image := range []string{publicImage, privateImage, legalImage} {
@@ -153,13 +153,13 @@ func newClosedTree(t *testing.T) *closedTree {
 
 	for _, c := range []*city{tree.shenzhen, tree.haikou} {
 		c.node = net.host("node-" + c.site.name).withPodman()
-		c.node.add("etc/hosts", "10.99.0.4 hk.example.com\n")
-		c.node.add("etc/containerd/config.toml", containerdConfig)
+		c.node.appendFile("etc/hosts", "10.99.0.4 hk.example.com\n")
+		c.node.appendFile("etc/containerd/config.toml", containerdConfig)
 		for _, program := range []string{"containerd", "podman"} {
-			c.node.add("root/"+program+".sh", hq.run("fanoutctl mirror "+c.site.name+" --script --runtime "+program))
+			c.node.appendFile("root/"+program+".sh", hq.run("fanoutctl mirror "+c.site.name+" --script --runtime "+program))
 			c.node.run("sh " + program + ".sh")
 		}
-		c.node.leave("containerd")
+		c.node.runInBackground("containerd")
 		eventually(t, "containerd serves the CRI", func() error { return c.callCRI("ImageFsInfo") })
 	}
 	return tree
@@ -168,14 +168,14 @@ func newClosedTree(t *testing.T) *closedTree {
 // setSecret runs a command of pull-account that takes a secret.
 func (tree *closedTree) setSecret(command string, login pullLogin) {
 	tree.hq.t.Helper()
-	tree.hq.add("root/"+login.secret, login.secret+"\n")
+	tree.hq.appendFile("root/"+login.secret, login.secret+"\n")
 	tree.hq.run(fmt.Sprintf("fanoutctl pull-account %s '%s' --secret-file %s", command, login.name, login.secret))
 }
 
 // confirms waits until all sites have the current accounts.
 func (tree *closedTree) confirms() {
 	tree.hq.t.Helper()
-	tree.hq.prints("fanoutctl pull-account list -o json", `"behind": \[\]`)
+	tree.hq.waitOutput("fanoutctl pull-account list -o json", `"behind": \[\]`)
 }
 
 // city is a site with an embedded registry, and a node that pulls from it.
@@ -188,9 +188,9 @@ type city struct {
 func (c *city) restart() {
 	c.site.t.Helper()
 	c.site.run("sh -c 'kill -KILL $(cat agent.pid)'")
-	c.site.prints("sh -c 'test -e /proc/$(cat agent.pid) || echo gone'", "gone")
+	c.site.waitOutput("sh -c 'test -e /proc/$(cat agent.pid) || echo gone'", "gone")
 	c.site.startAgent("fanoutd --config /etc/fanout/fanoutd.yaml")
-	c.node.prints("fanoutctl node check", "answers")
+	c.node.waitOutput("fanoutctl node check", "answers")
 }
 
 // pulls checks that containerd and Podman pull an image. It leaves them without content, so that the next pull must get
@@ -204,7 +204,7 @@ func (c *city) pulls(ref string, login pullLogin) {
 	if err := c.callCRI("RemoveImage", criImage(image)); err != nil {
 		t.Fatal(err)
 	}
-	c.node.prints("ctr -n k8s.io content ls -q", "^$")
+	c.node.waitOutput("ctr -n k8s.io content ls -q", "^$")
 
 	c.keepLogin(login)
 	c.node.run(podmanPull + image)
@@ -219,7 +219,7 @@ func (c *city) isRefused(ref string, login pullLogin, pattern string) {
 		t.Errorf("containerd in %s pulls %s with %v: got %v, want an error with %s", c.group, ref, login, err, pattern)
 	}
 	c.keepLogin(login)
-	c.node.fails(podmanPull+image, pattern)
+	c.node.requireFails(podmanPull+image, pattern)
 }
 
 // onlyReads checks that Podman logs in with an account and pulls, and that the account can neither push nor delete.
@@ -231,7 +231,7 @@ func (c *city) onlyReads(login pullLogin) {
 	c.node.run(podmanPull + hqRegistry + "/" + privateImage)
 	digest := strings.TrimSpace(c.node.run("podman images --format '{{.Digest}}'"))
 	for _, ref := range []string{privateImage, publicImage} {
-		c.node.fails("podman push "+c.node.build(ref)+" "+c.registry+"/"+ref+"-mine", forbidden)
+		c.node.requireFails("podman push "+c.node.build(ref)+" "+c.registry+"/"+ref+"-mine", forbidden)
 	}
 	c.node.run("podman rmi --all")
 
@@ -258,7 +258,7 @@ func (c *city) keepLogin(login pullLogin) {
 	c.node.run("rm -f " + file)
 	if login != (pullLogin{}) {
 		auth := base64.StdEncoding.EncodeToString([]byte(login.name + ":" + login.secret))
-		c.node.add(file, fmt.Sprintf(`{"auths": {%q: {"auth": %q}}}`, c.registry, auth))
+		c.node.appendFile(file, fmt.Sprintf(`{"auths": {%q: {"auth": %q}}}`, c.registry, auth))
 	}
 }
 

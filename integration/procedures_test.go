@@ -26,7 +26,7 @@ func TestProcedures_Long(t *testing.T) {
 		o.join(s[1], "fanoutctl token create --group "+s[0]+" --site "+s[1])
 	}
 	o.push("1")
-	o.shows("sz-a", "1", true)
+	o.waitServes("sz-a", "1", true)
 
 	move := o.commands("Move a city to another province")
 	o.stop["sz-a"]()
@@ -36,7 +36,7 @@ func TestProcedures_Long(t *testing.T) {
 	}
 	o.join("sz-a", move[1])
 	o.push("leak")
-	o.shows("sz-a", "leak", true)
+	o.waitServes("sz-a", "leak", true)
 
 	o.backUp()
 	closing := o.commands("Close a site")
@@ -44,19 +44,19 @@ func TestProcedures_Long(t *testing.T) {
 	o.ctl("hq-a", closing[0], "Revoked")
 	o.ctl("hq-a", "fanoutctl unpublish team/app:leak --purge --yes")
 	o.push("2")
-	o.shows("gd-a", "2", true)
-	o.shows("sz-a", "2", true)
+	o.waitServes("gd-a", "2", true)
+	o.waitServes("sz-a", "2", true)
 
 	o.restore()
 	o.ctl("hq-a", "fanoutctl access list", "shop")
 	o.start("shop")
 	o.push("3")
-	o.shows("sz-a", "3", true)
-	o.shows("sz-a", "2", true)
-	o.shows("sz-a", "leak", false)
-	o.shows("hq-a", "leak", false)
+	o.waitServes("sz-a", "3", true)
+	o.waitServes("sz-a", "2", true)
+	o.waitServes("sz-a", "leak", false)
+	o.waitServes("hq-a", "leak", false)
 	o.finds("shop", "revoked")
-	o.shows("shop", "3", false)
+	o.waitServes("shop", "3", false)
 	o.ctl("hq-a", closing[1])
-	o.shows("shop", "3", true)
+	o.waitServes("shop", "3", true)
 }

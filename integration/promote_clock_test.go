@@ -87,17 +87,17 @@ func TestPromote_ClockOfARoot_Long(t *testing.T) {
 	p := promotionAt(t, sites["hq-a"], sites["hq-b"], sites["hq-c"])
 	gd := sites["gd-a"]
 	digest := push(t, sites["hq-a"], "app/web:1", image(t, 1<<16, 2))
-	sites["hq-a"].quiet("app/web:1", digest)
+	sites["hq-a"].waitDeliveredEverywhere("app/web:1", digest)
 
 	// released makes the province's registry refuse tags, so that its release can't end before end is called.
 	released := func(as, plan string) (end func()) {
 		t.Helper()
 		remove := fake.AddFault(harbortest.Fault{Match: tagPuts("app/web", as), Status: 503, Code: "UNAVAILABLE", Message: "try later", RetryAfter: "600"})
 		p.begin(planOf(plan), as, "app/web:1")
-		p.in("awaiting-approval", 0)
-		p.group("hq/gd", "staged")
+		p.waitPhase("awaiting-approval", 0)
+		p.waitGroupPhase("hq/gd", "staged")
 		p.steer("approve")
-		p.group("hq/gd", "running")
+		p.waitGroupPhase("hq/gd", "running")
 		return func() {
 			remove()
 			gd.kill() // otherwise it would wait for as long as the registry asked
@@ -108,10 +108,10 @@ func TestPromote_ClockOfARoot_Long(t *testing.T) {
 	end := released("ahead", "{name: all, groups: [hq/gd], onOffline: wait, onFailure: rollback, deadline: 1h, soak: 4s, "+gate+"}")
 	root := rootOf(t, sites, sites["hq-a"])
 	const day = 24 * time.Hour
-	root.wrong(day)
+	root.skewClock(day)
 	p.steer("pause")
 	p.steer("resume")
-	r := p.in("running", 0)
+	r := p.waitPhase("running", 0)
 	if at := r.GetSteps()[len(r.GetSteps())-1].GetAt().AsTime(); time.Until(at) < day/2 {
 		t.Fatalf("the clock did not jump: the last step is of %v", at)
 	}
@@ -121,28 +121,28 @@ func TestPromote_ClockOfARoot_Long(t *testing.T) {
 		}
 		return nil
 	})
-	p.group("hq/gd", "running")
+	p.waitGroupPhase("hq/gd", "running")
 
 	root.kill()
-	root.wrong(0)
+	root.skewClock(0)
 	root.start()
 	end()
-	p.in("soaking", 0)
+	p.waitPhase("soaking", 0)
 	begin := time.Now()
-	p.in("succeeded", 1)
+	p.waitPhase("succeeded", 1)
 	if took := time.Since(begin); took < 2*time.Second {
 		t.Errorf("a soak of 4s was over in %v", took)
 	}
-	fake.nowShows("app/web:ahead", digest)
+	fake.waitServes("app/web:ahead", digest)
 
 	// The catalog's clock now stands still for a day. Deadlines still end.
 	begin = time.Now()
 	end = released("late", "{name: all, groups: [hq/gd], onOffline: wait, onFailure: abort, deadline: 6s, "+gate+"}")
-	p.in("failed", 0)
+	p.waitPhase("failed", 0)
 	if took := time.Since(begin); took < 6*time.Second {
 		t.Errorf("a deadline of 6s was over in %v", took)
 	}
-	p.group("hq/gd", "failed", "not delivered within 6s")
+	p.waitGroupPhase("hq/gd", "failed", "not delivered within 6s")
 	end()
-	fake.nowShows("app/web:late", digest)
+	fake.waitServes("app/web:late", digest)
 }

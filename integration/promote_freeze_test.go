@@ -22,8 +22,8 @@ func TestPromote_Preflight(t *testing.T) {
 	hq, gd := sites["hq-a"], sites["gd-a"]
 	const ref = "prod/web:stable"
 	digest := push(t, hq, ref, image(t, 1<<10, 1))
-	shows(t, gd, ref, digest)
-	hq.quiet(ref, digest)
+	waitServes(t, gd, ref, digest)
+	hq.waitDeliveredEverywhere(ref, digest)
 	if _, err := gd.admin().SetFreeze(t.Context(), &adminv1.SetFreezeRequest{
 		Group: gd.group, Reason: "stocktaking", Until: timestamppb.New(time.Now().Add(time.Hour))}); err != nil {
 		t.Fatal(err)
@@ -42,6 +42,6 @@ func TestPromote_Preflight(t *testing.T) {
 		if code != 0 {
 			return fmt.Errorf("exit code %d: %s", code, out)
 		}
-		return says(strings.Join(strings.Fields(string(out)), " "), "Not ready, of 2 sites", "freeze: its tags are frozen in hq/gd by local until", "stocktaking", "fanoutctl thaw", "rollout "+started.ID+" (awaiting-approval, wave 1 of 1 all)", "this ends rollout", "it has released nothing yet")
+		return checkContains(strings.Join(strings.Fields(string(out)), " "), "Not ready, of 2 sites", "freeze: its tags are frozen in hq/gd by local until", "stocktaking", "fanoutctl thaw", "rollout "+started.ID+" (awaiting-approval, wave 1 of 1 all)", "this ends rollout", "it has released nothing yet")
 	})
 }

@@ -12,52 +12,52 @@ import (
 func TestPromote_FrozenProvince(t *testing.T) {
 	t.Parallel()
 	var link trunk
-	sites := start(t, spec{name: "hq-a", group: "hq", laid: wired(t, &link)}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"},
+	sites := start(t, spec{name: "hq-a", group: "hq", laid: throughTrunk(t, &link)}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"},
 		spec{name: "hn-a", group: "hq/hn"})
 	hq, gd, sz, hn := sites["hq-a"], sites["gd-a"], sites["sz-a"], sites["hn-a"]
 	const web, db, other = "prod/web:live", "prod/db:live", "app/other:1"
 	good := push(t, hq, web, image(t, 1<<12, 1))
-	push(t, hq, db, pulled(t, hq, web))
-	push(t, hq, other, pulled(t, hq, web))
+	push(t, hq, db, pullImage(t, hq, web))
+	push(t, hq, other, pullImage(t, hq, web))
 	for _, ref := range []string{web, db, other} {
-		hq.quiet(ref, good)
+		hq.waitDeliveredEverywhere(ref, good)
 	}
 	p := promotionAt(t, hq)
-	p.staged()
+	p.setStagedPolicy()
 	bad := push(t, hq, "prod/web:2", image(t, 1<<12, 1))
-	push(t, hq, "prod/db:2", pulled(t, hq, db)) // this one does not change
+	push(t, hq, "prod/db:2", pullImage(t, hq, db)) // this one does not change
 	p.begin(planOf(`{name: all, groups: ["**"], maxConcurrent: 100%}`), "live", "prod/web:2", "prod/db:2")
-	p.in("succeeded", 1)
-	shows(t, sz, web, bad)
+	p.waitPhase("succeeded", 1)
+	waitServes(t, sz, web, bad)
 
 	run := func(want string, args ...string) {
 		t.Helper()
 		eventually(t, strings.Join(args, " "), func() error {
-			out, errs, code := hq.says(args...)
+			out, errs, code := hq.ctlWithStderr(args...)
 			if code != 0 {
 				return fmt.Errorf("exit %d: %s", code, errs)
 			}
-			return says(strings.Join(strings.Fields(string(out)+string(errs)), " "), want)
+			return checkContains(strings.Join(strings.Fields(string(out)+string(errs)), " "), want)
 		})
 	}
 	run("hq/gd is frozen until", "freeze", "gd", "--reason", "stocktaking", "--until", "2h")
-	newer := push(t, hq, other, pulled(t, hq, "prod/web:2"))
-	shows(t, hn, other, newer)
+	newer := push(t, hq, other, pullImage(t, hq, "prod/web:2"))
+	waitServes(t, hn, other, newer)
 	for _, name := range []string{"gd-a", "sz-a"} {
-		refState(t, hq, other, name, "held", "frozen in hq/gd by local at hq", "stocktaking")
+		waitRefState(t, hq, other, name, "held", "frozen in hq/gd by local at hq", "stocktaking")
 	}
-	if _, errs, code := gd.says("freeze", "hq/hn", "--reason", "x", "--until", "1h"); code == 0 || says(string(errs), "this is an agent of group hq/gd") != nil {
+	if _, errs, code := gd.ctlWithStderr("freeze", "hq/hn", "--reason", "x", "--until", "1h"); code == 0 || checkContains(string(errs), "this is an agent of group hq/gd") != nil {
 		t.Errorf("a province freezes another one: exit %d, %s", code, errs)
 	}
 
 	p.steer("rollback")
-	p.in("rolled-back", 1)
-	shows(t, hn, web, good)
-	p.group("hq/gd", "offline", "frozen: in hq/gd by local at hq")
-	p.group("hq/gd/sz", "offline", "frozen: in hq/gd by local at hq")
+	p.waitPhase("rolled-back", 1)
+	waitServes(t, hn, web, good)
+	p.waitGroupPhase("hq/gd", "offline", "frozen: in hq/gd by local at hq")
+	p.waitGroupPhase("hq/gd/sz", "offline", "frozen: in hq/gd by local at hq")
 	run("fanoutctl rollout rollback "+p.id+" --frozen", "rollout", "show", p.id)
 	run("fanoutctl rollout rollback "+p.id+" --frozen", "why", web, "sz-a")
-	if err := head(t, gd, web, bad); err != nil {
+	if err := checkServes(t, gd, web, bad); err != nil {
 		t.Errorf("the freeze did not keep the release: %v", err)
 	}
 
@@ -65,11 +65,11 @@ func TestPromote_FrozenProvince(t *testing.T) {
 	run("also frozen groups, by local: it leaks", "rollout", "rollback", p.id, "--frozen", "--reason", "it leaks", "--yes")
 	link.restore()
 	for _, s := range []*site{gd, sz} {
-		shows(t, s, web, good)
-		p.group(s.group, "rolled-back")
-		refState(t, hq, other, s.name, "held", "frozen in hq/gd")
+		waitServes(t, s, web, good)
+		p.waitGroupPhase(s.group, "rolled-back")
+		waitRefState(t, hq, other, s.name, "held", "frozen in hq/gd")
 		for ref, digest := range map[string]string{db: good, other: good} {
-			if err := head(t, s, ref, digest); err != nil {
+			if err := checkServes(t, s, ref, digest); err != nil {
 				t.Errorf("%s: %s: %v", s.name, ref, err)
 			}
 		}
@@ -79,6 +79,6 @@ func TestPromote_FrozenProvince(t *testing.T) {
 	run("Nothing was changed", "rollout", "rollback", p.id, "--frozen", "--yes")
 
 	run("hq/gd is no longer frozen", "thaw", "hq/gd")
-	shows(t, gd, other, newer)
-	shows(t, sz, other, newer)
+	waitServes(t, gd, other, newer)
+	waitServes(t, sz, other, newer)
 }

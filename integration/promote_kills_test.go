@@ -27,9 +27,9 @@ func TestPromote_RootKilledInEachPhase_Long(t *testing.T) {
 	hn := sites["hn-a"]
 	p := promotionAt(t, sites["hq-a"], sites["hq-b"], sites["hq-c"])
 	was := push(t, sites["hq-a"], ref, image(t, 1<<16, 1))
-	fake.nowShows(ref, was)
-	shows(t, hn, ref, was)
-	p.staged()
+	fake.waitServes(ref, was)
+	waitServes(t, hn, ref, was)
+	p.setStagedPolicy()
 	const rate = mib
 	for _, s := range p.hq {
 		s.link.throttle(rate / len(p.hq))
@@ -51,48 +51,48 @@ func TestPromote_RootKilledInEachPhase_Long(t *testing.T) {
 		fmt.Sprintf("{name: third, groups: [hq], window: {allow: [%q]}}", tomorrow()),
 	), "", ref+"@"+is)
 	<-dead
-	p.orderly()
-	p.in("staging", 0)
+	p.watchOrder()
+	p.waitPhase("staging", 0)
 	p.killRoot()
-	if p.in("staging", 0); fake.Tag("prod/web", "stable") != was {
+	if p.waitPhase("staging", 0); fake.Tag("prod/web", "stable") != was {
 		t.Fatal("a tag moved before the content was there")
 	}
 	for _, s := range p.hq {
-		s.link.free()
+		s.link.unthrottle()
 	}
-	p.in("running", 0)
+	p.waitPhase("running", 0)
 	p.killRoot()
-	p.in("running", 0)
+	p.waitPhase("running", 0)
 	remove()
-	p.in("soaking", 0)
+	p.waitPhase("soaking", 0)
 	p.killRoot()
-	p.in("soaking", 0)
+	p.waitPhase("soaking", 0)
 	p.steer("pause")
 	p.killRoot()
-	p.in("paused", 0)
-	p.never("hn-a")
+	p.waitPhase("paused", 0)
+	p.requireNeverServed("hn-a")
 	p.steer("resume")
-	p.in("awaiting-approval", 1)
+	p.waitPhase("awaiting-approval", 1)
 	p.killRoot()
-	p.in("awaiting-approval", 1)
+	p.waitPhase("awaiting-approval", 1)
 	p.steer("approve")
-	p.in("awaiting-window", 2)
+	p.waitPhase("awaiting-window", 2)
 	p.killRoot()
-	p.in("awaiting-window", 2)
-	fake.nowShows(ref, is)
-	shows(t, hn, ref, is)
+	p.waitPhase("awaiting-window", 2)
+	fake.waitServes(ref, is)
+	waitServes(t, hn, ref, is)
 
 	remove = slow(0)
 	p.steer("rollback")
-	p.in("rolling-back", 2)
+	p.waitPhase("rolling-back", 2)
 	p.killRoot()
-	p.group("hq/gd", "rolling-back")
+	p.waitGroupPhase("hq/gd", "rolling-back")
 	remove()
-	r := p.in("rolled-back", 2)
-	fake.nowShows(ref, was)
-	shows(t, hn, ref, was)
+	r := p.waitPhase("rolled-back", 2)
+	fake.waitServes(ref, was)
+	waitServes(t, hn, ref, was)
 	for _, s := range p.hq {
-		shows(t, s, ref, is) // the push was shown there before
+		waitServes(t, s, ref, is) // the push was shown there before
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

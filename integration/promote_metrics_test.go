@@ -61,7 +61,7 @@ func TestPromote_Metrics(t *testing.T) {
 		"rollouts: {checks: [%[1]q], logins: [{url: %[1]q, tokenFile: %[2]q}]}\nnotify: [{urlFile: %[3]q, format: slack}]\n",
 		prometheus.URL, token, address)})["hq-a"]
 	digest := push(t, hq, "app/web:1", image(t, 1<<14, 1))
-	hq.quiet("app/web:1", digest)
+	hq.waitDeliveredEverywhere("app/web:1", digest)
 
 	// command waits for a message, and runs the command in it that starts with a word.
 	command := func(what, verb string) {
@@ -90,20 +90,20 @@ func TestPromote_Metrics(t *testing.T) {
 	}
 	p := promotionAt(t, hq)
 	p.begin(gate(prometheus.URL), "stable", "app/web:1")
-	p.in("paused", 0)
+	p.waitPhase("paused", 0)
 	now.Store(3)
 	command("is paused", "resume")
 	command("waits for approval", "approve")
-	p.in("succeeded", 1)
+	p.waitPhase("succeeded", 1)
 	var doc view.Rollout
-	hq.document(&doc, "rollout", "show", p.id)
+	hq.ctlJSON(&doc, "rollout", "show", p.id)
 	m := doc.Waves[0].Gates[0].Metric
 	if m == nil || len(m.Answers) != 3 || m.Answers[0].Value != "9" || m.Answers[0].Verdict != "bad" || m.Answers[2].Baseline != "2" || m.Answers[2].Verdict != "good" {
 		t.Errorf("the record has %+v", m)
 	}
 	p.ask("a refusal", func(ctx context.Context, c adminv1.AdminServiceClient) error {
 		_, err := c.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{"app/web:1"}, As: "other", Plan: []byte(gate(slack.URL)), DryRun: true})
-		return says(fmt.Sprint(err), "may not ask: "+slack.URL)
+		return checkContains(fmt.Sprint(err), "may not ask: "+slack.URL)
 	})
 }
 
@@ -116,7 +116,7 @@ func TestPromote_Baseline(t *testing.T) {
 	}))
 	t.Cleanup(web.Close)
 	hq := start(t, spec{name: "hq-a", group: "hq", extra: fmt.Sprintf("rollouts: {checks: [%q]}\n", web.URL)})["hq-a"]
-	hq.quiet("app/web:1", push(t, hq, "app/web:1", image(t, 1<<14, 1)))
+	hq.waitDeliveredEverywhere("app/web:1", push(t, hq, "app/web:1", image(t, 1<<14, 1)))
 	plan := planOf(fmt.Sprintf("{name: all, groups: [hq], gates: {before: [{approval: {}}], after: [{approval: {}}, "+
 		"{http: {url: %q, successCondition: 'result.errors <= baseline.errors * 1.1', interval: 1s}}]}}", web.URL))
 	file := filepath.Join(t.TempDir(), "plan.yaml")
@@ -133,17 +133,17 @@ func TestPromote_Baseline(t *testing.T) {
 	shows("waits for approval; waits for baseline of "+web.URL, "promote", "app/web:1", "--as", "stable", "--plan", file, "--dry-run")
 	p := promotionAt(t, hq)
 	p.begin(plan, "stable", "app/web:1")
-	p.in("awaiting-approval", 0)
+	p.waitPhase("awaiting-approval", 0)
 	failed.Store(100) // the answer right before the release counts
 	p.steer("approve")
-	p.in("awaiting-approval", 0)
+	p.waitPhase("awaiting-approval", 0)
 	failed.Store(111)
 	p.steer("approve")
-	p.in("paused", 0)
+	p.waitPhase("paused", 0)
 	shows("before the wave: baseline of "+web.URL+": errors=100", "rollout", "show", p.id)
 	shows("failed: result errors=111, baseline errors=100: the success condition does not hold", "rollout", "show", p.id)
 	failed.Store(110)
 	p.steer("resume")
-	p.in("succeeded", 1)
+	p.waitPhase("succeeded", 1)
 	shows("baseline errors=100", "rollout", "report", p.id)
 }

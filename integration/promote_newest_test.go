@@ -32,12 +32,12 @@ func TestPromoteTakesTheNewestPush_Long(t *testing.T) {
 		}
 		return path
 	}
-	a.does("policy", "apply", "-f", file("policy.yaml",
+	a.mustCtl("policy", "apply", "-f", file("policy.yaml",
 		"kind: Policy\nmetadata: {name: releases}\nspec: {repositories: [prod/**], delivery: staged}\n"))
 	plan := file("plan.yaml", "kind: Plan\nmetadata: {name: below}\nspec: {waves: [{name: gd, groups: [hq/gd]}]}\n")
 	promoted := func(s *site, args ...string) (digest string, warnings []string) {
 		t.Helper()
-		out, errs, code := s.says(append([]string{"promote", "-o", "json", "--plan", plan}, args...)...)
+		out, errs, code := s.ctlWithStderr(append([]string{"promote", "-o", "json", "--plan", plan}, args...)...)
 		var doc struct {
 			ID       string
 			Refs     []struct{ Digest string }
@@ -47,7 +47,7 @@ func TestPromoteTakesTheNewestPush_Long(t *testing.T) {
 			t.Fatalf("promote %v ended with %d: %s%s", args, code, out, errs)
 		}
 		if doc.ID != "" {
-			s.does("rollout", "watch", doc.ID) // until it has ended: meanwhile, nothing can be published under its tags
+			s.mustCtl("rollout", "watch", doc.ID) // until it has ended: meanwhile, nothing can be published under its tags
 		}
 		return doc.Refs[0].Digest, doc.Warnings
 	}
@@ -56,7 +56,7 @@ func TestPromoteTakesTheNewestPush_Long(t *testing.T) {
 		var doc struct {
 			Images []struct{ Ref, Digest string }
 		}
-		a.document(&doc, "images", "prod/web", "--local") // otherwise it looks for new pushes
+		a.ctlJSON(&doc, "images", "prod/web", "--local") // otherwise it looks for new pushes
 		for _, i := range doc.Images {
 			if i.Ref == ref {
 				digest = i.Digest
@@ -79,8 +79,8 @@ func TestPromoteTakesTheNewestPush_Long(t *testing.T) {
 	if !strings.Contains(fmt.Sprint(warnings), "not published yet") {
 		t.Errorf("the dry run does not say that the push is not published yet: %q", warnings)
 	}
-	a.does("promote", ref, "--plan", plan, "--yes", "--wait") // like a user's command: it first shows the digest, and then names it
-	shows(t, gd, ref, first)
+	a.mustCtl("promote", ref, "--plan", plan, "--yes", "--wait") // like a user's command: it first shows the digest, and then names it
+	waitServes(t, gd, ref, first)
 
 	// A newer push at the other registry, promoted at each of the members.
 	second := push(t, b, ref, image(t, 1<<12, 1))
@@ -91,28 +91,28 @@ func TestPromoteTakesTheNewestPush_Long(t *testing.T) {
 	is("the catalog still has", inCatalog(), first)
 	got, _ = promoted(a, ref, "--to", "prod/shop", "--yes")
 	is("into another repository goes", got, second)
-	shows(t, gd, "prod/shop:1", second)
-	shows(t, a, ref, second)
+	waitServes(t, gd, "prod/shop:1", second)
+	waitServes(t, a, ref, second)
 
 	// While a registry of headquarters is down, it is not known what was pushed there.
 	b.own.kill()
-	out, errs, code := a.says("promote", ref, "--yes")
+	out, errs, code := a.ctlWithStderr("promote", ref, "--yes")
 	if code == 0 || !strings.Contains(string(errs), "hq-b") || !strings.Contains(string(errs), ref+"@"+second) {
 		t.Fatalf("with hq-b's registry away promote ended with %d: %s%s", code, out, errs)
 	}
 	got, _ = promoted(a, ref+"@"+second, "--yes")
 	is("by its digest goes", got, second)
-	shows(t, gd, ref, second)
+	waitServes(t, gd, ref, second)
 	third := push(t, a, ref, image(t, 1<<12, 1))
 	got, warnings = promoted(a, ref, "--yes")
 	is("what was pushed since at another registry goes", got, third)
 	if !strings.Contains(fmt.Sprint(warnings), "hq-b") {
 		t.Errorf("nothing is said of hq-b: %q", warnings)
 	}
-	shows(t, gd, ref, third)
+	waitServes(t, gd, ref, third)
 	b.own.start()
 	eventually(t, "hq-b has it too", func() error {
-		if head(t, b, ref, third) != nil {
+		if checkServes(t, b, ref, third) != nil {
 			return errors.New("not yet")
 		}
 		return nil

@@ -33,17 +33,17 @@ spec:
 	releases := []string{}
 	for _, tag := range []string{"1", "2"} {
 		releases = append(releases, push(t, hq, "app/web:"+tag, image(t, 1<<14, 1)))
-		hq.quiet("app/web:"+tag, releases[len(releases)-1])
+		hq.waitDeliveredEverywhere("app/web:"+tag, releases[len(releases)-1])
 	}
 	promote := func(tag string) *typist {
-		return hq.keyboard("promote", "app/web:"+tag, "--as", "stable", "--plan", plan)
+		return hq.ctlInTerminal("promote", "app/web:"+tag, "--as", "stable", "--plan", plan)
 	}
 
 	for _, no := range []struct {
 		what, typed string
 		code        int
 	}{{"no", "n\n", 1}, {"nothing", "\n", 1}, {"the end of input", "\x04", 1}, {"an interrupt", "\x03", 130}} {
-		seen, code := promote("1").asked("Start the rollout? [y/N]", no.typed)
+		seen, code := promote("1").answerAndWait("Start the rollout? [y/N]", no.typed)
 		if code != no.code || code == 1 && !strings.Contains(seen, "the rollout was not started") {
 			t.Errorf("%s: exit %d: %s", no.what, code, seen)
 		}
@@ -53,19 +53,19 @@ spec:
 			}
 		}
 	}
-	if list, err := asks[view.Rollouts](hq, "rollout", "list"); err != nil || len(list.Rollouts) != 0 {
+	if list, err := ctlTextAndJSON[view.Rollouts](hq, "rollout", "list"); err != nil || len(list.Rollouts) != 0 {
 		t.Fatalf("a rollout without a yes: %v: %+v", err, list)
 	}
-	if _, errs, code := hq.says("promote", "app/web:1", "--as", "stable", "--plan", plan); code != 2 || !strings.Contains(string(errs), "--yes") {
+	if _, errs, code := hq.ctlWithStderr("promote", "app/web:1", "--as", "stable", "--plan", plan); code != 2 || !strings.Contains(string(errs), "--yes") {
 		t.Errorf("without a terminal: exit %d: %s", code, errs)
 	}
 
 	begin := func(tag string) string {
 		t.Helper()
-		if seen, code := promote(tag).asked("Start the rollout? [y/N]", "y\n"); code != 0 {
+		if seen, code := promote(tag).answerAndWait("Start the rollout? [y/N]", "y\n"); code != 0 {
 			t.Fatalf("exit %d: %s", code, seen)
 		}
-		list, err := asks[view.Rollouts](hq, "rollout", "list")
+		list, err := ctlTextAndJSON[view.Rollouts](hq, "rollout", "list")
 		if err != nil || len(list.Rollouts) == 0 {
 			t.Fatalf("%v: %+v", err, list)
 		}
@@ -73,7 +73,7 @@ spec:
 	}
 	does := func(args ...string) {
 		t.Helper()
-		if _, errs, code := hq.says(append([]string{"rollout"}, args...)...); code != 0 {
+		if _, errs, code := hq.ctlWithStderr(append([]string{"rollout"}, args...)...); code != 0 {
 			t.Fatalf("rollout %v: exit %d: %s", args, code, errs)
 		}
 	}
@@ -81,45 +81,45 @@ spec:
 		t.Helper()
 		eventually(t, fmt.Sprint("the rollout is ", phase, words), func() error {
 			var doc view.Rollout
-			out, err := hq.ask(&doc, "rollouts/"+id)
+			out, err := hq.getDocument(&doc, "rollouts/"+id)
 			if err != nil || doc.Phase != phase {
 				return fmt.Errorf("%v: %s", err, out)
 			}
-			return says(string(out), words...)
+			return checkContains(string(out), words...)
 		})
 	}
 
 	first := begin("1")
 	is(first, "awaiting-approval")
-	shows(t, sites["sz-a"], "app/web:stable", releases[0])
+	waitServes(t, sites["sz-a"], "app/web:stable", releases[0])
 	does("skip", first, "hq/hn")
 	is(first, "awaiting-approval", "skipped")
 	does("retry", first, "hq/hn") // its wave has not started yet, so it is included again
 	does("skip", first, "hq/hn")
-	if err := gone(t, sites["gd-a"], "app/web:stable"); err != nil {
+	if err := checkGone(t, sites["gd-a"], "app/web:stable"); err != nil {
 		t.Error(err)
 	}
 	does("approve", first, "--reason", "looks well")
 	is(first, "succeeded", "looks well", "skipped")
-	shows(t, sites["gd-a"], "app/web:stable", releases[0])
-	if err := gone(t, sites["hn-a"], "app/web:stable"); err != nil {
+	waitServes(t, sites["gd-a"], "app/web:stable", releases[0])
+	if err := checkGone(t, sites["hn-a"], "app/web:stable"); err != nil {
 		t.Errorf("a group that was left out: %v", err)
 	}
 
 	second := begin("2")
 	is(second, "awaiting-approval")
-	shows(t, sites["sz-a"], "app/web:stable", releases[1])
+	waitServes(t, sites["sz-a"], "app/web:stable", releases[1])
 	does("reject", second, "--reason", "too slow")
 	is(second, "paused", "too slow")
-	if seen, code := hq.keyboard("rollout", "abort", second).asked("Groups that have the release keep it. [y/N]", "y\n"); code != 0 {
+	if seen, code := hq.ctlInTerminal("rollout", "abort", second).answerAndWait("Groups that have the release keep it. [y/N]", "y\n"); code != 0 {
 		t.Errorf("exit %d: %s", code, seen)
 	}
 	is(second, "aborted")
-	shows(t, sites["sz-a"], "app/web:stable", releases[1])
-	shows(t, sites["gd-a"], "app/web:stable", releases[0])
-	if seen, code := hq.keyboard("rollout", "rollback", second).asked("All groups return to their previous images. [y/N]", "y\n"); code != 0 {
+	waitServes(t, sites["sz-a"], "app/web:stable", releases[1])
+	waitServes(t, sites["gd-a"], "app/web:stable", releases[0])
+	if seen, code := hq.ctlInTerminal("rollout", "rollback", second).answerAndWait("All groups return to their previous images. [y/N]", "y\n"); code != 0 {
 		t.Errorf("exit %d: %s", code, seen)
 	}
 	is(second, "rolled-back")
-	shows(t, sites["sz-a"], "app/web:stable", releases[0])
+	waitServes(t, sites["sz-a"], "app/web:stable", releases[0])
 }

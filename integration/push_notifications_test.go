@@ -30,7 +30,7 @@ func TestPushesArriveWithoutASweep(t *testing.T) {
 				digest := push(t, hq, ref, image(t, 1<<12, 1))
 				pushed := time.Now()
 				for _, s := range below {
-					eventually(t, s.name+" shows "+ref, func() error { return head(t, s, ref, digest) })
+					eventually(t, s.name+" shows "+ref, func() error { return checkServes(t, s, ref, digest) })
 				}
 				times[i] = time.Since(pushed)
 			}
@@ -45,7 +45,7 @@ func TestPushesArriveWithoutASweep(t *testing.T) {
 	const ref = "app/r0:v0"
 	moved := push(t, hq, ref, image(t, 1<<12, 1))
 	for _, s := range below {
-		shows(t, s, ref, moved)
+		waitServes(t, s, ref, moved)
 	}
 	if err := remote.Delete(reference(t, hq, ref)); err != nil {
 		t.Fatal(err)

@@ -21,22 +21,22 @@ func TestReferenceProblems_Long(t *testing.T) {
 	r.finishManual()
 	sites := slices.Sorted(maps.Keys(r.machines))
 	for _, site := range sites {
-		r.machines[site].hasProblems()
-		r.machines[site].hasNoWarnings()
+		r.machines[site].waitProblems()
+		r.machines[site].waitNoWarnings()
 	}
 	for _, site := range sites {
 		t.Logf("powering off %s", site)
 		r.machines[site].powerOff()
-		r.carol.hasProblems(site)
+		r.carol.waitProblems(site)
 		r.machines[site].powerOn()
-		r.carol.hasProblems()
+		r.carol.waitProblems()
 	}
 }
 
 // finishManual follows "Survive the loss of a machine" of docs/checklist.md.
 func (r *referenceTree) finishManual() {
 	first := r.machines["hq-a"]
-	r.carol.add("root/root.key", first.run("cat /etc/fanout/trust/root.key"))
+	r.carol.appendFile("root/root.key", first.run("cat /etc/fanout/trust/root.key"))
 	first.run("rm /etc/fanout/trust/root.key")
 	first.listMembers()
 	r.machines["gd-a"].listMembers()
@@ -63,9 +63,9 @@ func (m *siteHost) listMembers() {
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	m.add("root/edited.yaml", string(edited))
+	m.appendFile("root/edited.yaml", string(edited))
 	m.run("cp edited.yaml /etc/fanout/fanoutd.yaml")
 	m.end("TERM")
 	m.start(startAgent)
-	m.prints(startAgent+" --ready", "")
+	m.waitOutput(startAgent+" --ready", "")
 }

@@ -39,7 +39,7 @@ func TestReferenceTree_Long(t *testing.T) {
 	}
 	t.Parallel()
 	r := newReferenceTree(t)
-	r.carol.prints("fanoutctl describe hq", `Shared registry: +hq-a, hq-b, hq-c`)
+	r.carol.waitOutput("fanoutctl describe hq", `Shared registry: +hq-a, hq-b, hq-c`)
 	w := r.startWork()
 	w.awaitRelease()
 
@@ -65,7 +65,7 @@ func TestReferenceTree_Long(t *testing.T) {
 	r.isSynced()
 	w.releaseWhileCanaryIsOff()
 	r.isSynced()
-	r.carol.prints("fanoutctl conflicts -o json", `"conflicts": ?\[\]`)
+	r.carol.waitOutput("fanoutctl conflicts -o json", `"conflicts": ?\[\]`)
 	first := r.harbor.TagWrites(movingRef)[0] // by the pipeline
 	for _, write := range r.harbor.TagWrites(movingRef) {
 		if write.By != first.By {
@@ -159,7 +159,7 @@ func (w *referenceWork) job() (err error) {
 // is back, and then the rollout continues by itself.
 func (w *referenceWork) releaseWhileCanaryIsOff() {
 	const build, canary = "shop/web:canary", "hq/guangdong/shenzhen"
-	w.carol.add("root/canary.yaml", "{apiVersion: fanout/v1, kind: Plan, metadata: {name: canary}, spec: {waves: ["+
+	w.carol.appendFile("root/canary.yaml", "{apiVersion: fanout/v1, kind: Plan, metadata: {name: canary}, spec: {waves: ["+
 		"{name: canary, groups: ["+canary+"], soak: 1s}, {name: all, groups: ['**']}]}}\n")
 	w.carol.run("fanoutctl apply -f canary.yaml --yes")
 	number, err := w.push(build)
@@ -170,8 +170,8 @@ func (w *referenceWork) releaseWhileCanaryIsOff() {
 
 	w.machines["sz-a"].powerOff()
 	w.ci.run(w.ciEnv + " fanoutctl promote " + build + " --as stable --plan canary --yes")
-	w.carol.prints("fanoutctl rollout show "+promotedRef, `fanoutctl rollout skip \w+ `+canary)
-	w.carol.fails("fanoutctl rollout watch "+promotedRef+" --timeout 10s", "exit status 5")
+	w.carol.waitOutput("fanoutctl rollout show "+promotedRef, `fanoutctl rollout skip \w+ `+canary)
+	w.carol.requireFails("fanoutctl rollout watch "+promotedRef+" --timeout 10s", "exit status 5")
 	for _, n := range w.nodes {
 		if int(n.has.Load()) == number {
 			w.t.Errorf("%s serves a release that the canary never had", n.from.name)

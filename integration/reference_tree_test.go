@@ -123,9 +123,9 @@ func (r *referenceTree) toHarbor(from *host) *http.Transport {
 func (r *referenceTree) machine(site string) *siteHost {
 	m := &siteHost{host: r.net.host(site)}
 	m.ip = fmt.Sprint("10.99.0.", r.net.hosts)
-	m.add("etc/hosts", "10.99.0.1 harbor.example.com\n")
+	m.appendFile("etc/hosts", "10.99.0.1 harbor.example.com\n")
 	certificate := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: r.server.Certificate().Raw})
-	m.add("etc/ssl/certs/ca-certificates.crt", string(certificate))
+	m.appendFile("etc/ssl/certs/ca-certificates.crt", string(certificate))
 	r.machines[site] = m
 	return m
 }
@@ -135,7 +135,7 @@ func (r *referenceTree) joinHeadquarters(admin *host, site string) {
 	m := r.machine(site)
 	line := admin.run("fanoutctl token create --group hq --site " + site)
 	m.start(strings.TrimSpace(line) + " --registry " + referenceHarbor)
-	admin.prints("fanoutctl tree", site+` .* requires an account`)
+	admin.waitOutput("fanoutctl tree", site+` .* requires an account`)
 	m.setUpHarbor()
 }
 
@@ -143,7 +143,7 @@ func (r *referenceTree) joinHeadquarters(admin *host, site string) {
 func (r *referenceTree) joinBelow(admin *host, group, site string) {
 	m := r.machine(site)
 	m.start(admin.run(fmt.Sprintf("fanoutctl token create --group %s --site %s --registry-host %s", group, site, m.ip)))
-	admin.prints("fanoutctl tree", site+` .* synced`)
+	admin.waitOutput("fanoutctl tree", site+` .* synced`)
 }
 
 // removeLost follows "A machine is lost for good" of docs/members.md at another member of headquarters.
@@ -157,27 +157,27 @@ func (r *referenceTree) removeLost(site string, at *siteHost) {
 // isSynced waits until Carol sees that all sites are synced.
 func (r *referenceTree) isSynced() {
 	r.t.Helper()
-	r.carol.prints("fanoutctl tree", fmt.Sprintf("%d sites: %[1]d synced", len(r.machines)))
+	r.carol.waitOutput("fanoutctl tree", fmt.Sprintf("%d sites: %[1]d synced", len(r.machines)))
 }
 
 // start leaves a line running that starts the agent.
 func (m *siteHost) start(line string) {
 	m.run("rm -f /run/agent.pid")
-	m.leave(`sh -c 'echo $$ > /run/agent.pid; exec "$@"' - ` + line)
-	m.prints("cat /run/agent.pid", `\d`)
+	m.runInBackground(`sh -c 'echo $$ > /run/agent.pid; exec "$@"' - ` + line)
+	m.waitOutput("cat /run/agent.pid", `\d`)
 }
 
 // end sends a signal to the agent, and waits until it has ended.
 func (m *siteHost) end(signal string) {
 	m.run(`sh -c 'kill -` + signal + ` $(cat /run/agent.pid)'`)
-	m.prints("test ! -e /proc/$(cat /run/agent.pid)", "")
+	m.waitOutput("test ! -e /proc/$(cat /run/agent.pid)", "")
 }
 
 func (m *siteHost) setUpHarbor() {
 	m.run(harborSetup + " --write")
 	m.end("TERM")
 	m.start(startAgent)
-	m.prints(startAgent+" --ready", "")
+	m.waitOutput(startAgent+" --ready", "")
 }
 
 // powerOff ends the machine so that no other one gets a reset.
@@ -190,7 +190,7 @@ func (m *siteHost) powerOff() {
 func (m *siteHost) powerOn() {
 	m.run("ip link set eth0 up")
 	m.start(startAgent)
-	m.prints(startAgent+" --ready", "")
+	m.waitOutput(startAgent+" --ready", "")
 	m.cycles.Add(1)
 }
 

@@ -19,11 +19,11 @@ func TestLostManifestIsNoDeletion_Long(t *testing.T) {
 		spec{name: "hq-w", group: "hq", extra: "registry: {type: none}\n" + policy}, spec{name: "gd-a", group: "hq/gd"})
 	hq := sites["hq-a"]
 	digest := push(t, hq, "app/web:1", image(t, 1<<10, 1))
-	hq.quiet("app/web:1", digest)
-	hq.lose(digest)
-	eventually(t, "the manifest is brought back", func() error { return hq.intact(digest) })
+	hq.waitDeliveredEverywhere("app/web:1", digest)
+	hq.removeContent(digest)
+	eventually(t, "the manifest is brought back", func() error { return hq.checkStored(digest) })
 	for _, s := range []string{"hq-a", "hq-b", "gd-a"} {
-		shows(t, sites[s], "app/web:1", digest)
+		waitServes(t, sites[s], "app/web:1", digest)
 	}
 	out, _ := hq.ctl("images", "app/web", "-o", "json", "--all")
 	var doc struct{ Images []struct{ Deleted bool } }
@@ -34,7 +34,7 @@ func TestLostManifestIsNoDeletion_Long(t *testing.T) {
 	if err := remote.Delete(reference(t, hq, "app/web:1")); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "a deletion travels", func() error { return gone(t, sites["gd-a"], "app/web:1") })
+	eventually(t, "a deletion travels", func() error { return checkGone(t, sites["gd-a"], "app/web:1") })
 }
 
 // TestScrub_Long: content that was damaged or lost without the registry's knowledge is repaired automatically in a
@@ -55,7 +55,7 @@ func TestScrub_Long(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, ref := range []string{"app/web:1", "app/other:1"} {
-		hq.quiet(ref, digest)
+		hq.waitDeliveredEverywhere(ref, digest)
 	}
 	m, err := img.Manifest()
 	if err != nil {
@@ -63,19 +63,19 @@ func TestScrub_Long(t *testing.T) {
 	}
 	for _, at := range []string{"sz-a", "gd-a", "hq-b"} {
 		s := sites[at]
-		for i, harm := range []func(string){s.lose, s.flip} {
+		for i, harm := range []func(string){s.removeContent, s.flipBit} {
 			for _, what := range []string{m.Layers[i].Digest.String(), m.Config.Digest.String(), digest} {
 				harm(what)
-				eventually(t, at+" repairs "+what, func() error { return s.intact(what) })
+				eventually(t, at+" repairs "+what, func() error { return s.checkStored(what) })
 			}
 		}
 		eventually(t, at+" reports that", func() error {
-			out, _ := s.ask(nil, "events")
-			return says(string(out), "Scrubbed", "missing-blob of "+m.Layers[0].Digest.String(), "wrong-bytes of "+m.Layers[1].Digest.String(), "app/web:1", "app/other:1")
+			out, _ := s.getDocument(nil, "events")
+			return checkContains(string(out), "Scrubbed", "missing-blob of "+m.Layers[0].Digest.String(), "wrong-bytes of "+m.Layers[1].Digest.String(), "app/web:1", "app/other:1")
 		})
 	}
 	for _, at := range []string{"sz-a", "gd-a", "hq-a", "hq-b"} {
-		shows(t, sites[at], "app/web:1", digest)
-		shows(t, sites[at], "app/other:1", digest)
+		waitServes(t, sites[at], "app/web:1", digest)
+		waitServes(t, sites[at], "app/other:1", digest)
 	}
 }

@@ -27,7 +27,7 @@ func BenchmarkRelease(b *testing.B) {
 		b.Fatal("-release.scale must be above 0")
 	}
 	commit, version := lastRelease(b)
-	programs := [2]string{filepath.Join(binaries, "fanoutd"), filepath.Join(releasedOptimized(b, commit), "fanoutd")}
+	programs := [2]string{filepath.Join(binaries, "fanoutd"), filepath.Join(optimizedReleasePrograms(b, commit), "fanoutd")}
 	var rows []string
 	for i, w := range releaseWorks {
 		b.Run(w.name, func(b *testing.B) {

@@ -96,7 +96,7 @@ func (t testbed) measure(parcels []parcel, begin func()) workCost {
 	bytes, cpu := t.counters()
 	var peak int64
 	for _, s := range t.agents {
-		peak = max(peak, s.peak())
+		peak = max(peak, s.peakMemory())
 	}
 	for _, r := range t.targets {
 		t.verify(r, parcels)
@@ -114,7 +114,7 @@ func (t testbed) counters() (bytes int64, cpu time.Duration) {
 		bytes += link.Load()
 	}
 	for _, s := range t.agents {
-		cpu += s.cpu()
+		cpu += s.cpuTime()
 	}
 	return bytes, cpu
 }
@@ -130,7 +130,7 @@ func (t testbed) await(r registryAccess, p parcel) {
 	})
 }
 
-// verify reads the images from a registry. Unlike intact, it reads a shared layer only once for each repository.
+// verify reads the images from a registry. Unlike requireIntact, it reads a shared layer only once for each repository.
 func (t testbed) verify(r registryAccess, parcels []parcel) {
 	read := map[name.Digest]bool{}
 	for _, p := range parcels {

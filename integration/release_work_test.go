@@ -54,7 +54,7 @@ func manySmallImages(b *testing.B, fanoutd string) workCost {
 func unrelatedImages(b *testing.B, fanoutd string) workCost {
 	var parcels []parcel
 	for i := range scaled(60) {
-		img := with(b, empty.Image, textLayer(b, registrytest.Bytes(uint64(i), 256<<10)))
+		img := withLayers(b, empty.Image, textLayer(b, registrytest.Bytes(uint64(i), 256<<10)))
 		parcels = append(parcels, newParcel(b, "team/app", i, img))
 	}
 	return loopbackBed(b, fanoutd, spec{name: "hq-a", group: "hq", counted: true},
@@ -66,9 +66,9 @@ func unrelatedImages(b *testing.B, fanoutd string) workCost {
 func updateOnBusyMachine(b *testing.B, fanoutd string) workCost {
 	content := registrytest.Bytes(1, scaled(8*mib))
 	l, bed := lineBed(b, fanoutd, wan{20, 20 * time.Millisecond, 0})
-	l.preload(with(b, empty.Image, textLayer(b, content)))
+	l.preload(withLayers(b, empty.Image, textLayer(b, content)))
 	copy(content[len(content)/2:], registrytest.Bytes(2, scaled(32<<10)))
-	update := newParcel(b, "team/app", 2, with(b, empty.Image, textLayer(b, content)))
+	update := newParcel(b, "team/app", 2, withLayers(b, empty.Image, textLayer(b, content)))
 	for range 4 * runtime.NumCPU() {
 		spin := exec.Command("sh", "-c", "while :; do :; done")
 		spin.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -105,7 +105,7 @@ func imagesBetweenHarbors(b *testing.B, fanoutd string) workCost {
 		publish = append(publish, image.ref())
 	}
 	return bed.measure(parcels, func() {
-		if out, errs, code := p.hq.says(publish...); code != 0 {
+		if out, errs, code := p.hq.ctlWithStderr(publish...); code != 0 {
 			b.Fatalf("publish: exit code %d: %s%s", code, out, errs)
 		}
 	})
@@ -120,7 +120,7 @@ func smallImages(b *testing.B, project string, seed uint64) (parcels []parcel) {
 	base, count := next(4*mib), scaled(100)
 	repos := max(count/10, 1)
 	for i := range count {
-		img := with(b, empty.Image, base, next(100<<10), next(100<<10), next(100<<10))
+		img := withLayers(b, empty.Image, base, next(100<<10), next(100<<10), next(100<<10))
 		parcels = append(parcels, newParcel(b, fmt.Sprintf("%s/app%d", project, i%repos), i, img))
 	}
 	return parcels

@@ -42,7 +42,7 @@ func TestReverseFetchWithCertificates_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	issue := authority(t)
+	issue := newAuthority(t)
 	specs := []spec{
 		{name: "hq-a", group: "hq"}, {name: "hq-b", group: "hq"}, {name: "hq-c", group: "hq"}, {name: "gd-a", group: "hq/gd"}, {name: "gd-b", group: "hq/gd"}, {name: "gd-c", group: "hq/gd"},
 	}
@@ -54,11 +54,11 @@ func TestReverseFetchWithCertificates_Long(t *testing.T) {
 	const ref = "app/web:1"
 	digest := push(t, hq[0], ref, image(t, 2*mib, 2))
 	for _, s := range sites {
-		shows(t, s, ref, digest)
+		waitServes(t, s, ref, digest)
 	}
 	wipe(t, append(hq, sites["gd-a"])...)
 	for _, s := range sites {
-		shows(t, s, ref, digest)
-		whole(t, s, ref, digest)
+		waitServes(t, s, ref, digest)
+		requireComplete(t, s, ref, digest)
 	}
 }

@@ -19,7 +19,7 @@ func TestRolloutsPage(t *testing.T) {
 	hq, dir, typed := sites["hq-a"], t.TempDir(), 0
 	pushes := func(ref string) {
 		push(t, hq, ref, image(t, 1<<14, 1))
-		hq.held(ref, "gd-a", "sz-a")
+		hq.waitStaged(ref, "gd-a", "sz-a")
 	}
 	var watching *typist
 	for _, block := range regexp.MustCompile("(?ms)^```(\\w*)\n(.*?)^```$").FindAllStringSubmatch(string(doc), -1) {
@@ -48,17 +48,17 @@ func TestRolloutsPage(t *testing.T) {
 				}
 				want = 4 // the release is not the same as what the sites show
 			}
-			k := hq.types(dir, line)
+			k := hq.shellInTerminal(dir, line)
 			if strings.Contains(line, "rollout watch") { // until the rollout has ended
 				watching = k
 				continue
 			}
-			screen, code := k.confirmed()
+			screen, code := k.confirmAll()
 			if t.Logf("$ %s\n%s", line, screen); code != want {
 				t.Fatalf("%s: exit %d, want %d", line, code, want)
 			}
 			if strings.Contains(line, "rollout rollback") {
-				if screen, code := watching.confirmed(); code != 1 || !strings.Contains(screen, "login is slow") {
+				if screen, code := watching.confirmAll(); code != 1 || !strings.Contains(screen, "login is slow") {
 					t.Errorf("rollout watch: exit %d: %s", code, screen)
 				}
 			}

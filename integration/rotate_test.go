@@ -137,11 +137,11 @@ func TestRotate_UnderLoad_Long(t *testing.T) {
 	link := r.sites["gd-a"].link
 	first := issuerOf(t, r.dirs["sz-a"])
 	r.push()
-	shows(t, r.sites["sz-a"], "app/web:0", r.digests["app/web:0"])
+	waitServes(t, r.sites["sz-a"], "app/web:0", r.digests["app/web:0"])
 	link.throttle(192 << 10) // so that the transfer goes on during all of it
 	before := link.down.Load()
 	r.digests["large/image:1"] = push(t, r.sites["hq-b"], "large/image:1", image(t, size, 1))
-	link.crossing(t, before, mib)
+	link.waitCarried(t, before, mib)
 
 	r.ctl("ca", "rotate", "--dir", r.ca)
 	r.ctl("trust", "rotate", "--dir", r.keys)
@@ -169,16 +169,16 @@ func TestRotate_UnderLoad_Long(t *testing.T) {
 	})
 	r.push()
 	t.Logf("%d images were pushed; %d of %d bytes have crossed the link, which broke %d times", len(r.digests), link.down.Load()-before, size, link.breaks.Load())
-	link.free()
+	link.unthrottle()
 	for ref, digest := range r.digests {
 		for _, s := range r.sites {
-			shows(t, s, ref, digest)
+			waitServes(t, s, ref, digest)
 		}
 	}
 	const (
 		perPush = 24 << 10                 // including its manifest and record
 		lost    = streams*piece + buffered // when a connection ends with its certificate
 	)
-	most := framed(size+int64(len(r.digests))*perPush) + mib + link.breaks.Load()*lost
-	between(t, "everything", link.down.Load()-before, size, most)
+	most := maxLinkBytes(size+int64(len(r.digests))*perPush) + mib + link.breaks.Load()*lost
+	requireBytesBetween(t, "everything", link.down.Load()-before, size, most)
 }

@@ -12,7 +12,7 @@ import (
 // records.
 func BenchmarkSecured(b *testing.B) {
 	const size, layers = 64 << 20, 4
-	issue, keys := authority(b), filepath.Join(b.TempDir(), "trust")
+	issue, keys := newAuthority(b), filepath.Join(b.TempDir(), "trust")
 	if out, err := exec.Command(filepath.Join(binaries, "fanoutctl"), "trust", "init", "--dir", keys).CombinedOutput(); err != nil {
 		b.Fatalf("%v: %s", err, out)
 	}
@@ -24,7 +24,7 @@ func BenchmarkSecured(b *testing.B) {
 		start(b, secured("hq-a", "hq", "key: "+keys+"/signing.key"), secured("gd-a", "hq/gd", "records: signed")),
 	}
 	var took, used [2]time.Duration
-	cpu := func(sites map[string]*site) time.Duration { return sites["hq-a"].cpu() + sites["gd-a"].cpu() }
+	cpu := func(sites map[string]*site) time.Duration { return sites["hq-a"].cpuTime() + sites["gd-a"].cpuTime() }
 	for i := 0; b.Loop(); i++ {
 		img, ref := generatedImage(b, byte(16*i), size, layers), fmt.Sprintf("bench/secured:%d", i)
 		for k := range trees {
@@ -32,7 +32,7 @@ func BenchmarkSecured(b *testing.B) {
 			sites, before := trees[n], cpu(trees[n])
 			digest := push(b, sites["hq-a"], ref, img)
 			begin := time.Now()
-			within(b, 10*time.Minute, "delivery", func() error { return head(b, sites["gd-a"], ref, digest) })
+			within(b, 10*time.Minute, "delivery", func() error { return checkServes(b, sites["gd-a"], ref, digest) })
 			took[n] += time.Since(begin)
 			used[n] += cpu(sites) - before
 		}

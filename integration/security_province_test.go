@@ -150,12 +150,12 @@ func provinceLies(t *testing.T, h *hostile) {
 	hq, sz := sites["hq-a"], sites["sz-a"]
 	alice := userFlags(h.issue("--user", "alice"))
 	evil := push(t, hq, "app/web:2", image(t, 1<<10, 1))
-	shows(t, sz, "app/web:2", evil)
+	waitServes(t, sz, "app/web:2", evil)
 	says := func(state, digest string) {
 		t.Helper()
 		eventually(t, "headquarters says that the city is "+state, func() error {
 			var w view.Where
-			hq.document(&w, append(alice, "where", "app/web:1")...)
+			hq.ctlJSON(&w, append(alice, "where", "app/web:1")...)
 			for _, s := range w.Sites {
 				if s.Site == "sz-a" && s.State == state && s.Digest == digest && s.Confirmed {
 					return nil
@@ -165,7 +165,7 @@ func provinceLies(t *testing.T, h *hostile) {
 		})
 	}
 	first := push(t, hq, "app/web:1", image(t, 1<<10, 1))
-	shows(t, sz, "app/web:1", first)
+	waitServes(t, sz, "app/web:1", first)
 	says("delivered", first)
 
 	found, err := remote.Head(reference(t, hq, "app/web:2"))
@@ -179,7 +179,7 @@ func provinceLies(t *testing.T, h *hostile) {
 	}
 	thief.change.Store(&change)
 	push(t, hq, "app/web:1", image(t, 1<<10, 1))
-	shows(t, sz, "app/web:1", evil)
+	waitServes(t, sz, "app/web:1", evil)
 	says("drifted", evil)
 	if out, _ := hq.ctl(append(alice, "publish", "app/web:1", "--wait", "--timeout", "1m")...); !strings.Contains(string(out), "drifted") {
 		t.Errorf("publish --wait says that all sites show the image: %s", out)

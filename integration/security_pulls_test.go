@@ -25,8 +25,8 @@ import (
 func clientReadsPrivateLayer(t *testing.T, _ *hostile) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"})
 	hq, city, private := sites["hq-a"], sites["gd-a"], image(t, 1<<10, 1)
-	shows(t, city, "payroll/app:1", push(t, hq, "payroll/app:1", private))
-	shows(t, city, "shop/web:1", push(t, hq, "shop/web:1", image(t, 1<<10, 1)))
+	waitServes(t, city, "payroll/app:1", push(t, hq, "payroll/app:1", private))
+	waitServes(t, city, "shop/web:1", push(t, hq, "shop/web:1", image(t, 1<<10, 1)))
 	manifest, err := private.Manifest()
 	if err != nil {
 		t.Fatal(err)
@@ -67,7 +67,7 @@ func provinceOpensProject(t *testing.T, h *hostile) {
 	}
 	sites := start(t, signed("hq-a", "hq", ", key: "+keys+"/signing.key"), province, signed("sz-a", "hq/gd/sz", ", records: signed"))
 	hq, city, alice := sites["hq-a"], sites["sz-a"], userFlags(h.issue("--user", "alice"))
-	shows(t, city, "payroll/app:1", push(t, hq, "payroll/app:1", image(t, 1<<10, 1)))
+	waitServes(t, city, "payroll/app:1", push(t, hq, "payroll/app:1", image(t, 1<<10, 1)))
 	nodes := createPullAccount(t, hq, "nodes", "hq/**", alice...)
 	requireLogin(t, hq, "{private: login}", alice...)
 	awaitStatus(t, city, "payroll/app/manifests/1", nil, http.StatusUnauthorized)
@@ -129,7 +129,7 @@ func requireLogin(t *testing.T, hq *site, pull string, flags ...string) {
 func succeeds(t *testing.T, s *site, args ...string) (stdout string) {
 	t.Helper()
 	eventually(t, "fanoutctl succeeds", func() error {
-		out, stderr, code := s.says(args...)
+		out, stderr, code := s.ctlWithStderr(args...)
 		if stdout = strings.TrimSpace(string(out)); code != 0 {
 			return fmt.Errorf("%v: exit code %d: %s", args, code, stderr)
 		}

@@ -66,7 +66,7 @@ func TestSecurity_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	issue, issued := authority(t), map[string]string{}
+	issue, issued := newAuthority(t), map[string]string{}
 	h := &hostile{issue: func(args ...string) string { // once for each name, because it takes a process
 		name := strings.Join(args, " ")
 		if issued[name] == "" {
@@ -159,7 +159,7 @@ func (h *hostile) refused(t *testing.T, user, site, text string, args ...string)
 func outsiderConnects(t *testing.T, h *hostile) {
 	for name, conn := range map[string]adminv1.AdminServiceClient{
 		"no certificate":    adminv1.NewAdminServiceClient(dialAs(t, h.sites["hq-a"].fabric, nil)),
-		"another authority": adminv1.NewAdminServiceClient(dialAs(t, h.sites["hq-a"].fabric, certificate(t, authority(t)("--user", "alice")))),
+		"another authority": adminv1.NewAdminServiceClient(dialAs(t, h.sites["hq-a"].fabric, certificate(t, newAuthority(t)("--user", "alice")))),
 	} {
 		if _, err := conn.Version(t.Context(), &adminv1.VersionRequest{}); status.Code(err) != codes.Unavailable {
 			t.Errorf("%s: %v", name, err)
@@ -209,10 +209,10 @@ func siteReadsEverything(t *testing.T, h *hostile) {
 	hq, city := h.sites["hq-a"], h.sites["sz-a"] // the city subscribes to everything
 	secret := push(t, hq, "secret/plans:1", image(t, 1<<10, 1))
 	allowed := push(t, hq, "app/shop:1", image(t, 1<<10, 1))
-	shows(t, city, "app/shop:1", allowed)
+	waitServes(t, city, "app/shop:1", allowed)
 	h.refused(t, "bob", "sz-a", "not in the catalog", "where", "secret/plans:1")
 	for _, s := range []*site{city, h.sites["gd-a"]} {
-		if err := head(t, s, "secret/plans:1", secret); err == nil {
+		if err := checkServes(t, s, "secret/plans:1", secret); err == nil {
 			t.Errorf("%s shows it", s.name)
 		}
 	}
@@ -287,7 +287,7 @@ func registryLies(t *testing.T, _ *hostile) {
 	}}, spec{name: "gd-a", group: "hq/gd"})
 	hq, gd := sites["hq-a"], sites["gd-a"]
 	altered := link.alter(-1)
-	img := marked(t, 64<<10)
+	img := markedImage(t, 64<<10)
 	lie := push(t, hq, "app/lie:1", img)
 	eventually(t, "the registry has sent other content", func() error {
 		if altered.Load() == 0 {
@@ -295,12 +295,12 @@ func registryLies(t *testing.T, _ *hostile) {
 		}
 		return nil
 	})
-	shows(t, gd, "app/other:1", push(t, hq, "app/other:1", image(t, 1<<10, 1)))
-	if err := head(t, gd, "app/lie:1", lie); err == nil {
+	waitServes(t, gd, "app/other:1", push(t, hq, "app/other:1", image(t, 1<<10, 1)))
+	if err := checkServes(t, gd, "app/lie:1", lie); err == nil {
 		t.Error("the site shows the image")
 	}
 	link.heal()
-	entire(t, gd, "app/lie", "1", lie)
+	waitComplete(t, gd, "app/lie", "1", lie)
 }
 
 func provinceAttacks(t *testing.T, h *hostile) {
@@ -344,14 +344,14 @@ func provinceAlters(t *testing.T, h *hostile) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	city := lay(t, gd, signed("sz-a", "hq/gd/sz", ", records: signed"))
+	city := prepareSite(t, gd, signed("sz-a", "hq/gd/sz", ", records: signed"))
 	city.parents = []string{thief.serve(t, grpc.Creds(credentials.NewTLS(province.ServerTLS()))), right.addr}
 	city.start()
 	t.Cleanup(city.stop)
 	digest := push(t, hq, "app/web:1", image(t, 1<<10, 1))
 	other := image(t, 1<<10, 1)
-	shows(t, city, "app/web:1", digest)
-	shows(t, city, "app/other:1", push(t, hq, "app/other:1", other))
+	waitServes(t, city, "app/web:1", digest)
+	waitServes(t, city, "app/other:1", push(t, hq, "app/other:1", other))
 	found, err := remote.Head(reference(t, hq, "app/other:1"))
 	if err != nil {
 		t.Fatal(err)
@@ -366,7 +366,7 @@ func provinceAlters(t *testing.T, h *hostile) {
 		}
 		return nil
 	})
-	if err := head(t, city, "app/web:1", digest); err != nil {
+	if err := checkServes(t, city, "app/web:1", digest); err != nil {
 		t.Errorf("the city shows another image: %v", err)
 	}
 }

@@ -21,20 +21,20 @@ func TestPackages_CheckBeforeRestart_Long(t *testing.T) {
 		if restarted := h.run(invocation) != before; restarted != wantRestart {
 			t.Errorf("restarted: %v, want %v", restarted, wantRestart)
 		}
-		if err := says(out, words...); err != nil {
+		if err := checkContains(out, words...); err != nil {
 			t.Error(err)
 		}
-		h.prints("fanoutctl tree", "1 synced")
+		h.waitOutput("fanoutctl tree", "1 synced")
 	}
 
-	h.add("etc/fanout/fanoutd.yaml", "misspelled: true\n")
+	h.appendFile("etc/fanout/fanoutd.yaml", "misspelled: true\n")
 	upgrade(false, "misspelled", "was not restarted", "systemctl restart fanoutd")
 
 	// Only the service has this variable, and only root can read the key.
 	h.run("sed -i /misspelled/d /etc/fanout/fanoutd.yaml")
-	h.add("etc/fanout/fanoutd.yaml", "labels: {tier: '${TIER}'}\n")
-	h.add("etc/default/fanoutd", "TIER=top\n")
-	h.add("etc/systemd/system/fanoutd.service.d/env.conf", "[Service]\nEnvironmentFile=/etc/default/fanoutd\n")
+	h.appendFile("etc/fanout/fanoutd.yaml", "labels: {tier: '${TIER}'}\n")
+	h.appendFile("etc/default/fanoutd", "TIER=top\n")
+	h.appendFile("etc/systemd/system/fanoutd.service.d/env.conf", "[Service]\nEnvironmentFile=/etc/default/fanoutd\n")
 	h.run("chown root: /etc/fanout/tls.key")
 	upgrade(true, "fanoutd.yaml: ok")
 }

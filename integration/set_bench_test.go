@@ -31,7 +31,7 @@ func BenchmarkSet(b *testing.B) {
 		var wg sync.WaitGroup
 		for j, name := range names {
 			wg.Go(func() {
-				for begin := time.Now(); head(b, sites["sz-a"], "prod/"+name+":live", digests[j]) != nil; time.Sleep(10 * time.Millisecond) {
+				for begin := time.Now(); checkServes(b, sites["sz-a"], "prod/"+name+":live", digests[j]) != nil; time.Sleep(10 * time.Millisecond) {
 					if time.Since(begin) > 5*time.Minute {
 						b.Errorf("%s does not arrive", name)
 						return

@@ -15,7 +15,7 @@ import (
 // TestSettingsAndStatus follows docs/settings.md with the example directory, and a release with `status`.
 func TestSettingsAndStatus(t *testing.T) {
 	t.Parallel()
-	issue := authorityIn(t, filepath.Join(t.TempDir(), "ca"))
+	issue := newAuthorityIn(t, filepath.Join(t.TempDir(), "ca"))
 	site := func(name, group string) spec {
 		return spec{name: name, group: group, extra: tlsConfig(issue("--group", group, "--site", name))}
 	}
@@ -26,7 +26,7 @@ func TestSettingsAndStatus(t *testing.T) {
 		if users[user] == nil {
 			users[user] = userFlags(issue("--user", user))
 		}
-		stdout, stderr, got := hq.says(append(strings.Fields(command), users[user]...)...)
+		stdout, stderr, got := hq.ctlWithStderr(append(strings.Fields(command), users[user]...)...)
 		out := string(stderr) + string(stdout)
 		for _, word := range append(words, "") {
 			if got != code || !strings.Contains(out, word) {
@@ -83,7 +83,7 @@ func TestSettingsAndStatus(t *testing.T) {
 	soon("ci", "promote shop/web:1.4 --as live --plan asks --yes --timeout 1d", 0)
 	soon("admin", "status", 3, "Waiting for a person", "shop/web:live (1.4)", "fanoutctl rollout approve")
 	var list view.Rollouts
-	hq.document(&list, append([]string{"rollout", "list"}, users["admin"]...)...)
+	hq.ctlJSON(&list, append([]string{"rollout", "list"}, users["admin"]...)...)
 	soon("ci", "rollout pause "+list.Rollouts[0].ID[:4], 0, "names rollout") // its role covers only some repositories
 	soon("admin", "status", 3, "paused", "fanoutctl rollout show")
 	soon("ci", "rollout resume shop/web", 0)
@@ -100,7 +100,7 @@ func TestSettingsAndStatus(t *testing.T) {
 		}
 	}
 	eventually(t, "status at the province", func() error {
-		out, _, code := sites["gd-a"].says(append([]string{"status"}, users["operator-south"]...)...)
+		out, _, code := sites["gd-a"].ctlWithStderr(append([]string{"status"}, users["operator-south"]...)...)
 		if code != 0 || !strings.Contains(string(out), "hq/guangdong: 2 of 2") {
 			return fmt.Errorf("exit code %d: %s", code, out)
 		}

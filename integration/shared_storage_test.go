@@ -38,26 +38,26 @@ func TestSharedStorage_Long(t *testing.T) {
 	const size, layers = mib, 3
 	before := hq.link.down.Load()
 	digest := push(t, hq, "app/web:1", image(t, size, layers))
-	shows(t, a, "app/web:1", digest)
-	shows(t, b, "app/web:1", digest)
-	hq.quiet("app/web:1", digest)
-	if crossed := hq.link.down.Load() - before; crossed > framed(size*layers) {
+	waitServes(t, a, "app/web:1", digest)
+	waitServes(t, b, "app/web:1", digest)
+	hq.waitDeliveredEverywhere("app/web:1", digest)
+	if crossed := hq.link.down.Load() - before; crossed > maxLinkBytes(size*layers) {
 		t.Errorf("%d bytes crossed for %d", crossed, size*layers)
 	}
-	ra, rb := a.received(), b.received()
+	ra, rb := a.receivedBytes(), b.receivedBytes()
 	if min(ra, rb) != 0 || max(ra, rb) < size*layers {
 		t.Errorf("gd-a took %v bytes and gd-b %v: one should have taken all", ra, rb)
 	}
 
 	var doc struct{ Digest string }
-	hq.document(&doc, "unpublish", "app/web:1")
-	eventually(t, "the deletion arrives", func() error { return gone(t, a, "app/web:1") })
-	if got := holds(t, b, "app/web"); len(got) != 1 {
+	hq.ctlJSON(&doc, "unpublish", "app/web:1")
+	eventually(t, "the deletion arrives", func() error { return checkGone(t, a, "app/web:1") })
+	if got := holdDirs(t, b, "app/web"); len(got) != 1 {
 		t.Errorf("holds %v", got)
 	}
-	hq.document(&doc, "undo", "app/web:1")
-	shows(t, b, "app/web:1", digest)
-	hq.quiet("app/web:1", digest)
+	hq.ctlJSON(&doc, "undo", "app/web:1")
+	waitServes(t, b, "app/web:1", digest)
+	hq.waitDeliveredEverywhere("app/web:1", digest)
 
 	// A client moves the tag there. It is moved back, and stays.
 	other := push(t, b, "app/web:1", image(t, 1<<16, 1))
@@ -68,8 +68,8 @@ func TestSharedStorage_Long(t *testing.T) {
 		}
 		return err
 	})
-	hq.quiet("app/web:1", digest)
-	if after := a.received() + b.received(); after != ra+rb {
+	hq.waitDeliveredEverywhere("app/web:1", digest)
+	if after := a.receivedBytes() + b.receivedBytes(); after != ra+rb {
 		t.Errorf("%v bytes were taken for what was there", after-ra-rb)
 	}
 }
@@ -78,7 +78,7 @@ func TestSharedStorage_Long(t *testing.T) {
 // to another one. Logins, uploads and pulls continue there, and each push is published once.
 func TestSharedStorage_Users(t *testing.T) {
 	t.Parallel()
-	issue, users := authority(t), filepath.Join(t.TempDir(), "users")
+	issue, users := newAuthority(t), filepath.Join(t.TempDir(), "users")
 	if err := os.WriteFile(users, []byte("alice:$2y$05$RblEHmdWlLS01Yi.QCXnnOggouLOMJnjTT0lsY/VtY.9flIMhciym\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -134,7 +134,7 @@ func btoi(b bool) int {
 
 func (r *run) conflicts() (list []conflict) {
 	var doc conflictDoc
-	r.sites["hq-a"].document(&doc, "conflicts")
+	r.sites["hq-a"].ctlJSON(&doc, "conflicts")
 	for _, c := range doc.Conflicts {
 		list = append(list, conflict{c.Ref, c.Loser.Digest, c.Loser.Site})
 	}
@@ -156,7 +156,7 @@ func (r *run) contents() {
 				if now.digest == "" {
 					continue
 				}
-				n, err := s.prove(ref, now.digest, proved)
+				n, err := s.verifyContent(ref, now.digest, proved)
 				if err != nil {
 					r.t.Errorf("%s: %s: %v", s.name, ref, err)
 				}

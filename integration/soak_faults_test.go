@@ -43,7 +43,7 @@ func (r *run) fault(a action) {
 	case wipeRegistry:
 		r.wipeRegistry(a, wait)
 	case isolateRoot:
-		a.what = cmp.Or(s.leads(), a.what)
+		a.what = cmp.Or(s.rootName(), a.what)
 		a.from = slices.DeleteFunc(slices.Clone(soakHQ), func(name string) bool { return name == a.what })
 		r.part(a, wait)
 	default:

@@ -36,7 +36,7 @@ var manyTags = flag.Int("tags", 20_000, "the number of tags in BenchmarkManyTags
 func BenchmarkManyTags(b *testing.B) {
 	const long = time.Hour
 	old := &oldImages{n: *manyTags}
-	issue, keys := authority(b), filepath.Join(b.TempDir(), "trust")
+	issue, keys := newAuthority(b), filepath.Join(b.TempDir(), "trust")
 	if out, err := exec.Command(filepath.Join(binaries, "fanoutctl"), "trust", "init", "--dir", keys).CombinedOutput(); err != nil {
 		b.Fatalf("%v: %s", err, out)
 	}
@@ -68,13 +68,13 @@ func BenchmarkManyTags(b *testing.B) {
 	step := func(what string, do func()) {
 		began, asked, before := time.Now(), old.requests.Load(), map[int]time.Duration{}
 		for _, s := range sites {
-			before[s.pid()] = s.cpu()
+			before[s.pid()] = s.cpuTime()
 		}
 		do()
 		fmt.Printf("%s: %.2f s, %d requests to headquarters' registry\n", what, time.Since(began).Seconds(), old.requests.Load()-asked)
 		for _, s := range sites {
-			fmt.Printf("  %s: processor %.2f s; MiB resident %d, of it anonymous %d, peak %d\n", s.name, (s.cpu() - before[s.pid()]).Seconds(),
-				s.memory("VmRSS")>>20, s.memory("RssAnon")>>20, s.peak()>>20)
+			fmt.Printf("  %s: processor %.2f s; MiB resident %d, of it anonymous %d, peak %d\n", s.name, (s.cpuTime() - before[s.pid()]).Seconds(),
+				s.memory("VmRSS")>>20, s.memory("RssAnon")>>20, s.peakMemory()>>20)
 		}
 	}
 	ready := func(s *site, path string) {
@@ -87,7 +87,7 @@ func BenchmarkManyTags(b *testing.B) {
 		})
 	}
 	join := func(parent *site, name, subscribe string, tags int) *site {
-		s := lay(b, parent, spec{name: name + "-a", group: parent.group + "/" + name})
+		s := prepareSite(b, parent, spec{name: name + "-a", group: parent.group + "/" + name})
 		reg := harbortest.New(harbortest.Config{Knobs: harbortest.Knobs{Plain: true, Open: true, Sessions3: true}})
 		b.Cleanup(reg.Close)
 		configure(s, reg, "records: signed", "subscribe: "+subscribe)
@@ -122,7 +122,7 @@ func BenchmarkManyTags(b *testing.B) {
 		digest := push(b, hq, ref, image(b, 1<<10, 1))
 		began := time.Now()
 		for _, s := range cities {
-			within(b, long, "delivery", func() error { return head(b, s, ref, digest) })
+			within(b, long, "delivery", func() error { return checkServes(b, s, ref, digest) })
 		}
 		slowest = max(slowest, time.Since(began))
 	}
@@ -142,7 +142,7 @@ func BenchmarkManyTags(b *testing.B) {
 	step("at rest", func() { time.Sleep(*restFor) })
 	b.ReportMetric(slowest.Seconds(), "s/push")
 	for _, s := range sites {
-		b.ReportMetric(float64(s.peak()>>20), "MiB-"+s.name)
+		b.ReportMetric(float64(s.peakMemory()>>20), "MiB-"+s.name)
 		out, _ := exec.Command("sh", "-c", "cd "+s.dir+" && du -m store/*.db raft/raft.db raft/snapshots | xargs").Output()
 		fmt.Printf("MiB on the disk of %s: %s", s.name, out)
 	}

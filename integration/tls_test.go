@@ -20,16 +20,16 @@ import (
 func TestEmbeddedRegistryTellsWhereHTTPHasTLS(t *testing.T) {
 	t.Parallel()
 	hq := start(t, spec{name: "hq-a", group: "hq"})["hq-a"]
-	gd := lay(t, hq, spec{name: "gd-a", group: "hq/gd"})
-	issue := authority(t)
+	gd := prepareSite(t, hq, spec{name: "gd-a", group: "hq/gd"})
+	issue := newAuthority(t)
 	dir := issue("--group", "hq/gd", "--site", "gd-a")
 	gd.extra = fmt.Sprintf("http:\n  listen: %s\n  tls: {cert: %s/tls.crt, key: %[2]s/tls.key}\n", gd.http, dir)
 	gd.start()
 	t.Cleanup(gd.stop)
 	digest := push(t, hq, "app/web:1", image(t, 1<<12, 1))
-	shows(t, gd, "app/web:1", digest)
+	waitServes(t, gd, "app/web:1", digest)
 	push(t, gd, "app/web:1", image(t, 1<<12, 1)) // a drift, which is repaired at once, or minutes later by the sweep
-	shows(t, gd, "app/web:1", digest)
+	waitServes(t, gd, "app/web:1", digest)
 
 	// The agent uses a renewed certificate after SIGHUP.
 	before := served(t, gd.http)
@@ -63,14 +63,14 @@ func served(t testing.TB, addr string) string {
 
 func TestMutualTLS(t *testing.T) {
 	t.Parallel()
-	issue := authority(t)
+	issue := newAuthority(t)
 	site := func(name, group string) spec {
 		return spec{name: name, group: group, extra: tlsConfig(issue("--group", group, "--site", name))}
 	}
 	sites := start(t, site("hq-a", "hq"), site("hq-b", "hq"), site("hq-c", "hq"), site("gd-a", "hq/gd"), site("sz-a", "hq/gd/sz"))
 	digest := push(t, sites["hq-b"], "app/web:1.0", image(t, 1<<12, 2))
 	for _, s := range sites {
-		shows(t, s, "app/web:1.0", digest)
+		waitServes(t, s, "app/web:1.0", digest)
 	}
 	user := issue("--user", "alice")
 	flags := []string{"--tls-cert", user + "/tls.crt", "--tls-key", user + "/tls.key", "--tls-ca", user + "/ca.crt", "--trust-domain", "example.com"}
@@ -82,7 +82,7 @@ func TestMutualTLS(t *testing.T) {
 	}
 	// Any member of headquarters can have every site checked, even two groups below, although it can't
 	// connect to children.
-	sites["hq-c"].quietAs(flags, "app/web:1.0")
+	sites["hq-c"].publishAndWaitAs(flags, "app/web:1.0")
 	if v, code := sites["hq-b"].verify("sz-a", append(flags, "--deep")...); code != 0 || v.State != "equal" || v.Blobs == 0 {
 		t.Errorf("verify of all: exit %d, the city is %+v", code, v)
 	}
@@ -101,14 +101,14 @@ func TestMutualTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	sites["sz-a"].lose(lost.String())
+	sites["sz-a"].removeContent(lost.String())
 	if v, code := sites["hq-a"].verify("sz-a", append(flags, "sz-a")...); code != 4 || len(v.Differences) != 1 || v.Differences[0].Kind != "missing-blob" {
 		t.Errorf("verify of a damaged city: exit %d, %+v", code, v)
 	}
 	if v, code := sites["hq-a"].verify("sz-a", append(flags, "sz-a", "--repair")...); code != 0 || v.Repaired != 1 {
 		t.Errorf("repair of a city: exit %d, %+v", code, v)
 	}
-	if err := sites["sz-a"].intact(lost.String()); err != nil {
+	if err := sites["sz-a"].checkStored(lost.String()); err != nil {
 		t.Error(err)
 	}
 }
@@ -117,14 +117,14 @@ func TestMutualTLS(t *testing.T) {
 // certificate from another authority can't attach.
 func TestForeignCertificateIsRefused(t *testing.T) {
 	t.Parallel()
-	issue := authority(t)
-	other := authority(t)
+	issue := newAuthority(t)
+	other := newAuthority(t)
 	sites := start(t, spec{name: "hq-a", group: "hq", extra: tlsConfig(issue("--group", "hq", "--site", "hq-a"))})
-	stranger := lay(t, sites["hq-a"], spec{name: "gd-a", group: "hq/gd", extra: tlsConfig(other("--group", "hq/gd", "--site", "gd-a"))})
+	stranger := prepareSite(t, sites["hq-a"], spec{name: "gd-a", group: "hq/gd", extra: tlsConfig(other("--group", "hq/gd", "--site", "gd-a"))})
 	stranger.start()
 	t.Cleanup(stranger.stop)
 	digest := push(t, sites["hq-a"], "app/web:1.0", image(t, 1<<16, 1))
-	shows(t, sites["hq-a"], "app/web:1.0", digest)
+	waitServes(t, sites["hq-a"], "app/web:1.0", digest)
 	eventually(t, "the stranger reports the reason why it is not attached", func() error {
 		stranger.mu.Lock()
 		defer stranger.mu.Unlock()
@@ -133,10 +133,10 @@ func TestForeignCertificateIsRefused(t *testing.T) {
 		}
 		return nil
 	})
-	if err := head(t, stranger, "app/web:1.0", digest); err == nil {
+	if err := checkServes(t, stranger, "app/web:1.0", digest); err == nil {
 		t.Error("a site with a certificate from another authority received an image")
 	}
-	wrong := lay(t, sites["hq-a"], spec{name: "gd-b", group: "hq/gd", extra: tlsConfig(issue("--group", "hq/hn", "--site", "gd-b"))})
+	wrong := prepareSite(t, sites["hq-a"], spec{name: "gd-b", group: "hq/gd", extra: tlsConfig(issue("--group", "hq/hn", "--site", "gd-b"))})
 	wrong.start()
 	if err := wrong.cmd.Wait(); err == nil {
 		t.Error("an agent started with a certificate for another group")
@@ -149,7 +149,7 @@ func TestForeignCertificateIsRefused(t *testing.T) {
 // TestEmbeddedRegistryWithUsers: sites whose registries have users and HTTPS receive images as others do, and each user does only what is allowed.
 func TestEmbeddedRegistryWithUsers(t *testing.T) {
 	t.Parallel()
-	issue := authority(t)
+	issue := newAuthority(t)
 	site := func(name, group, auth string) spec {
 		dir := issue("--group", group, "--site", name, "--ip", "127.0.0.1")
 		return spec{name: name, group: group, extra: tlsConfig(dir), keys: ", auth: {" + auth + "}"}

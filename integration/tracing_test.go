@@ -198,7 +198,7 @@ func TestTrace(t *testing.T) {
 		}})
 	hq, gd, sz := sites["hq-a"], sites["gd-a"], sites["sz-a"]
 	digest := push(t, hq, "app/web:1", image(t, 1<<16, 1))
-	shows(t, sz, "app/web:1", digest)
+	waitServes(t, sz, "app/web:1", digest)
 	all := seen.draws(t, "app/web:1", `hq-a: publish
   gd-a: deliver
     gd-a: gather manifests
@@ -228,7 +228,7 @@ func TestTrace(t *testing.T) {
 
 	// The repair of lost content has its own trace, which links to the publish.
 	push(t, gd, "app/web:1", image(t, 1<<12, 1))
-	shows(t, gd, "app/web:1", digest)
+	waitServes(t, gd, "app/web:1", digest)
 	eventually(t, "a repair", func() error {
 		for _, s := range seen.of("app/web:1") {
 			if s.GetName() != "repair" {
@@ -281,7 +281,7 @@ func TestTrace_Joined(t *testing.T) {
 		spec{name: "hq-b", group: "hq", laid: listens}, spec{name: "gd-a", group: "hq/gd", laid: listens})
 	digest := push(t, sites["hq-a"], "app/api:1", image(t, 1<<12, 1))
 	pipeline(sites["hq-b"], "publish", "app/api:1") // it has to ask the other one
-	shows(t, sites["gd-a"], "app/api:1", digest)
+	waitServes(t, sites["gd-a"], "app/api:1", digest)
 	all := seen.draws(t, "app/api:1", `?
   hq-a: publish
     gd-a: deliver
@@ -303,7 +303,7 @@ func TestTrace_Joined(t *testing.T) {
 	}
 
 	digest = push(t, sites["hq-b"], "app/web:1", image(t, 1<<12, 1))
-	shows(t, sites["gd-a"], "app/web:1", digest)
+	waitServes(t, sites["gd-a"], "app/web:1", digest)
 	pipeline(sites["hq-b"], "publish", "app/web:1")
 	eventually(t, "a span in the pipeline's trace that points to the publish", func() error {
 		all := seen.of("app/web:1")
@@ -335,11 +335,11 @@ func TestTrace_Collectorless(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq", laid: hangs}, spec{name: "gd-a", group: "hq/gd", laid: hangs})
 	for i := range 5 {
 		ref := fmt.Sprintf("app/web:%d", i)
-		shows(t, sites["gd-a"], ref, push(t, sites["hq-a"], ref, image(t, 1<<12, 1)))
+		waitServes(t, sites["gd-a"], ref, push(t, sites["hq-a"], ref, image(t, 1<<12, 1)))
 	}
 	eventually(t, "lost spans are counted and reported", func() error {
 		ended, sent := sites["gd-a"].metric("fanout_trace_spans_total"), sites["gd-a"].metric("fanout_trace_spans_sent_total")
-		if ended < 25 || sent != 0 || !sites["gd-a"].logged("spans are lost: the collector does not take them") {
+		if ended < 25 || sent != 0 || !sites["gd-a"].hasLogged("spans are lost: the collector does not take them") {
 			return fmt.Errorf("%v ended, %v were sent", ended, sent)
 		}
 		return nil
@@ -369,9 +369,9 @@ func TestTrace_Promotion(t *testing.T) {
     sz-a: put blob fetched gd-a
 `
 	seen.draws(t, "prod/web:1", pushed)
-	hq.held("prod/web:1", "gd-a", "sz-a") // headquarters knows of all groups
+	hq.waitStaged("prod/web:1", "gd-a", "sz-a") // headquarters knows of all groups
 	pipeline(hq, "promote", "prod/web:1", "--yes", "--wait")
-	shows(t, sites["sz-a"], "prod/web:1", digest)
+	waitServes(t, sites["sz-a"], "prod/web:1", digest)
 	seen.draws(t, "prod/web:1", pushed+`?
   hq-a: promote
     gd-a: deliver
@@ -385,10 +385,10 @@ func TestTrace_Promotion(t *testing.T) {
 `)
 	// The rollback of a second promotion is also below the promotion.
 	next := push(t, hq, "prod/web:1", image(t, 1<<12, 1))
-	hq.held("prod/web:1", "gd-a", "sz-a")
+	hq.waitStaged("prod/web:1", "gd-a", "sz-a")
 	pipeline(hq, "promote", "prod/web:1", "--yes", "--wait")
-	shows(t, sites["sz-a"], "prod/web:1", next)
-	list, err := asks[view.Rollouts](hq, "rollout", "list")
+	waitServes(t, sites["sz-a"], "prod/web:1", next)
+	list, err := ctlTextAndJSON[view.Rollouts](hq, "rollout", "list")
 	if err != nil || len(list.Rollouts) != 2 {
 		t.Fatalf("%v: %+v", err, list)
 	}
@@ -397,7 +397,7 @@ func TestTrace_Promotion(t *testing.T) {
 	if out, code := hq.ctl("rollout", "rollback", second.ID, "--yes"); code != 0 {
 		t.Fatalf("exit %d: %s", code, out)
 	}
-	shows(t, sites["sz-a"], "prod/web:1", digest)
+	waitServes(t, sites["sz-a"], "prod/web:1", digest)
 	seen.below(t, "prod/web:1", "promote", "deliver", func(s traced) bool { return s.attrs["oci.manifest.digest"] == next }, "gd-a", "sz-a")
 	seen.below(t, "prod/web:1", "promote", "deliver", func(s traced) bool {
 		return s.attrs["oci.manifest.digest"] == digest && s.GetStartTimeUnixNano() > began
@@ -405,7 +405,7 @@ func TestTrace_Promotion(t *testing.T) {
 
 	// A deletion is below the pipeline's request.
 	gone := push(t, hq, "app/web:1", image(t, 1<<12, 1))
-	shows(t, sites["sz-a"], "app/web:1", gone)
+	waitServes(t, sites["sz-a"], "app/web:1", gone)
 	pipeline(hq, "unpublish", "app/web:1")
 	seen.below(t, "app/web:1", "unpublish", "remove tag", func(s traced) bool { return s.attrs["oci.manifest.digest"] == gone && s.trace == pipelineTrace }, "hq-a", "gd-a", "sz-a")
 }

@@ -42,7 +42,7 @@ func (tr *train) file(name, text string) string {
 func (tr *train) apply(kind, file string) {
 	tr.t.Helper()
 	eventually(tr.t, kind+" apply", func() error {
-		if _, errs, code := tr.hq.says(kind, "apply", "-f", file); code != 0 {
+		if _, errs, code := tr.hq.ctlWithStderr(kind, "apply", "-f", file); code != 0 {
 			return fmt.Errorf("exit %d: %s", code, errs)
 		}
 		return nil
@@ -64,7 +64,7 @@ func (tr *train) build(tag string, services ...string) (digests []string) {
 func (tr *train) begin(args ...string) (id string) {
 	tr.t.Helper()
 	eventually(tr.t, strings.Join(args, " "), func() error {
-		out, errs, code := tr.hq.says(append(args, "--yes", "-o", "json")...)
+		out, errs, code := tr.hq.ctlWithStderr(append(args, "--yes", "-o", "json")...)
 		var doc struct{ ID string }
 		if code != 0 {
 			return fmt.Errorf("exit %d: %s", code, errs)
@@ -134,32 +134,32 @@ func TestReleaseTrain_Long(t *testing.T) {
 	bad, good, hotfix, again := promotionAt(t, tr.hq), promotionAt(t, tr.hq), promotionAt(t, tr.hq), promotionAt(t, tr.hq)
 	v2 := tr.build("2.0", tr.services...)
 	bad.id = tr.release("2.0")
-	bad.in("rolled-back", 0)
+	bad.waitPhase("rolled-back", 0)
 	read.until(t, "the canary is back", v1, all...)
 
 	healthy.Store(true)
 	v3 := tr.build("2.1", tr.services...)
 	good.id = tr.release("2.1")
-	good.in("awaiting-approval", 0)
+	good.waitPhase("awaiting-approval", 0)
 	read.until(t, "the canary has the fix", v3, sites["sz-a"])
 
 	sites["hn-a"].kill()
 	fix := tr.build("2.1.1", "api")[0]
 	hotfix.id = tr.begin("promote", "prod/api:2.1.1", "--as", "live", "--plan", "hotfix", "--supersede", "--others", "finish")
-	hotfix.in("succeeded", 1)
-	jx := lay(t, tr.hq, spec{name: "jx-a", group: "hq/jx"})
+	hotfix.waitPhase("succeeded", 1)
+	jx := prepareSite(t, tr.hq, spec{name: "jx-a", group: "hq/jx"})
 	t.Cleanup(jx.stop)
 	jx.start()
 	read.follow(jx)
-	good.joined(jx.group)
-	hotfix.joined(jx.group)
+	good.waitGroupJoined(jx.group)
+	hotfix.waitGroupJoined(jx.group)
 	better := tr.build("2.1.2", "api")[0]
 	again.id = tr.begin("promote", "prod/api:2.1.2", "--as", "live", "--plan", "again")
-	again.in("awaiting-approval", 0)
+	again.waitPhase("awaiting-approval", 0)
 	good.steer("approve")
-	good.in("succeeded", 3)
+	good.waitPhase("succeeded", 3)
 	again.steer("approve")
-	again.in("succeeded", 2)
+	again.waitPhase("succeeded", 2)
 	first, last := []string{v3[0], fix, v3[2]}, []string{v3[0], better, v3[2]}
 	away := []*site{sites["hn-a"], sites["cs-a"], sites["yy-a"]}
 	read.until(t, "all others have the release", last, append(slices.DeleteFunc(all, func(s *site) bool { return slices.Contains(away, s) }), jx)...)

@@ -49,12 +49,12 @@ func TestUI_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	b, issue := browser.Start(t), authority(t)
+	b, issue := browser.Start(t), newAuthority(t)
 	sites := start(t, spec{name: "hq-a", group: "hq", extra: tlsConfig(issue("--group", "hq", "--site", "hq-a"))},
 		spec{name: "gd-a", group: "hq/gd", extra: tlsConfig(issue("--group", "hq/gd", "--site", "gd-a"))})
 	hq, alice := sites["hq-a"], userFlags(issue("--user", "alice"))
 	ctl := func(doc any, args ...string) error {
-		out, errs, code := hq.says(slices.Concat(alice, args, []string{"-o", "json"})...)
+		out, errs, code := hq.ctlWithStderr(slices.Concat(alice, args, []string{"-o", "json"})...)
 		if code != 0 {
 			return errors.New(string(errs))
 		}
@@ -64,14 +64,14 @@ func TestUI_Long(t *testing.T) {
 	if err := os.WriteFile(file, []byte(uiSettings), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	shows(t, sites["gd-a"], "app/web:1", push(t, hq, "app/web:1", image(t, 1<<10, 1)))
+	waitServes(t, sites["gd-a"], "app/web:1", push(t, hq, "app/web:1", image(t, 1<<10, 1)))
 	eventually(t, "the settings apply", func() error { return ctl(new(any), "apply", "-f", file) })
 	var rollout view.Rollout
 	if err := ctl(&rollout, "promote", "app/web:1", "--as", "live", "--plan", "gated", "--yes"); err != nil {
 		t.Fatal(err)
 	}
 	open := func(user string) (webLook, string) {
-		address := hq.ui(userFlags(issue("--user", user)))
+		address := hq.startUI(userFlags(issue("--user", user)))
 		l := webLook{t, b.Open(t, address, screens[0].View), user}
 		l.page.Wait(t, waitLimit, "the display name is text, and the secret has left the address", reads(uiName)+` && !document.querySelector('img') && !location.hash`)
 		return l, address
@@ -129,7 +129,7 @@ func TestUI_Long(t *testing.T) {
 	act(carol, "rollback", "Roll back: done.")
 	carol.page.Wait(t, waitLimit, "it is rolled back", `document.querySelector('.headline .state').innerText === 'rolled back'`)
 
-	shows(t, sites["gd-a"], "app/web:2", push(t, hq, "app/web:2", image(t, 1<<10, 2)))
+	waitServes(t, sites["gd-a"], "app/web:2", push(t, hq, "app/web:2", image(t, 1<<10, 2)))
 	if err := ctl(&rollout, "promote", "app/web:2", "--as", "next", "--plan", "gated", "--yes"); err != nil {
 		t.Fatal(err)
 	}

@@ -23,8 +23,8 @@ func TestUnpublishAndUndo(t *testing.T) {
 	const size = 2 * mib
 	digest := push(t, sites["hq-a"], "app/web:1", image(t, size, 2))
 	other := push(t, sites["hq-b"], "app/web:2", image(t, 1<<16, 1))
-	sites["hq-a"].quiet("app/web:1", digest)
-	sites["hq-a"].quiet("app/web:2", other)
+	sites["hq-a"].waitDeliveredEverywhere("app/web:1", digest)
+	sites["hq-a"].waitDeliveredEverywhere("app/web:2", other)
 
 	type unpublished struct {
 		Digest, UndoUntil, DeletedBy string
@@ -33,22 +33,22 @@ func TestUnpublishAndUndo(t *testing.T) {
 		Sites                        []struct{ Site, State string }
 	}
 	var deleted, again unpublished
-	sites["hq-c"].document(&deleted, "unpublish", "app/web:1", "--wait", "--timeout", "1m")
+	sites["hq-c"].ctlJSON(&deleted, "unpublish", "app/web:1", "--wait", "--timeout", "1m")
 	if deleted.Digest != digest || deleted.UndoUntil == "" || deleted.Revision == 0 || deleted.Already || len(deleted.Sites) != len(sites) {
 		t.Errorf("unpublish said %+v", deleted)
 	}
-	sites["hq-b"].document(&again, "unpublish", "app/web:1")
+	sites["hq-b"].ctlJSON(&again, "unpublish", "app/web:1")
 	if !again.Already || again.Revision != deleted.Revision || again.UndoUntil != deleted.UndoUntil || again.DeletedBy == "" {
 		t.Errorf("the second time it said %+v, at first %+v", again, deleted)
 	}
 	for _, s := range sites {
-		if err := gone(t, s, "app/web:1"); err != nil { // the command has waited for the deletion
+		if err := checkGone(t, s, "app/web:1"); err != nil { // the command has waited for the deletion
 			t.Error(err)
 		}
-		if got := holds(t, s, "app/web"); len(got) != 1 || !strings.Contains(got[0], digest[len("sha256:"):][:12]) {
+		if got := holdDirs(t, s, "app/web"); len(got) != 1 || !strings.Contains(got[0], digest[len("sha256:"):][:12]) {
 			t.Errorf("%s holds %v", s.name, got)
 		}
-		shows(t, s, "app/web:2", other)
+		waitServes(t, s, "app/web:2", other)
 	}
 	// Holds are never treated as pushes, and never shown.
 	if out, _ := sites["hq-a"].ctl("images", "--all", "-o", "json"); strings.Contains(string(out), "fanout-hold") {
@@ -63,12 +63,12 @@ func TestUnpublishAndUndo(t *testing.T) {
 		Digest   string
 		Revision uint64
 	}
-	sites["hq-b"].document(&back, "undo", "app/web:1")
+	sites["hq-b"].ctlJSON(&back, "undo", "app/web:1")
 	if back.Digest != digest || back.Revision <= deleted.Revision {
 		t.Errorf("undo said %+v after %+v", back, deleted)
 	}
 	for _, s := range sites {
-		shows(t, s, "app/web:1", digest)
+		waitServes(t, s, "app/web:1", digest)
 	}
 	after := int64(0)
 	for _, s := range []string{"hq-a", "hq-b", "hq-c"} {
@@ -80,15 +80,15 @@ func TestUnpublishAndUndo(t *testing.T) {
 	}
 	for _, s := range sites {
 		eventually(t, s.name+" releases its hold", func() error {
-			if got := holds(t, s, "app/web"); len(got) > 0 {
+			if got := holdDirs(t, s, "app/web"); len(got) > 0 {
 				return fmt.Errorf("it holds %v", got)
 			}
 			return nil
 		})
-		shows(t, s, "app/web:1", digest)
+		waitServes(t, s, "app/web:1", digest)
 	}
 	for _, ref := range []string{"app/web:1", "app/web:none"} {
-		if _, out, code := sites["hq-a"].says("undo", ref); code != 1 || !strings.Contains(string(out), "there is nothing to undo: "+ref) {
+		if _, out, code := sites["hq-a"].ctlWithStderr("undo", ref); code != 1 || !strings.Contains(string(out), "there is nothing to undo: "+ref) {
 			t.Errorf("undoing what is not deleted: exit %d, %s", code, out)
 		}
 	}
@@ -106,9 +106,9 @@ func TestWaitsEnd(t *testing.T) {
 		spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "rp-a", group: "hq/rp", extra: "drift: {changed: report}\n"},
 	)
 	hq := sites["hq-a"]
-	hq.quiet("app/web:1", push(t, hq, "app/web:1", image(t, 1<<14, 1)))
+	hq.waitDeliveredEverywhere("app/web:1", push(t, hq, "app/web:1", image(t, 1<<14, 1)))
 	changed := push(t, sites["rp-a"], "app/web:1", image(t, 1<<14, 1))
-	refState(t, hq, "app/web:1", "rp-a", "drifted")
+	waitRefState(t, hq, "app/web:1", "rp-a", "drifted")
 	sites["gd-a"].kill()
 	push(t, hq, "app/web:2", image(t, 1<<14, 1))
 
@@ -118,11 +118,11 @@ func TestWaitsEnd(t *testing.T) {
 	}
 	waited := make(chan said, 1)
 	go func() {
-		_, errs, code := hq.says("publish", "app/web:2", "--wait")
+		_, errs, code := hq.ctlWithStderr("publish", "app/web:2", "--wait")
 		waited <- said{errs, code}
 	}()
-	refState(t, hq, "app/web:2", "rp-a", "delivered")
-	hq.does("unpublish", "app/web:2")
+	waitRefState(t, hq, "app/web:2", "rp-a", "delivered")
+	hq.mustCtl("unpublish", "app/web:2")
 	select {
 	case s := <-waited:
 		if s.code != 1 || !strings.Contains(string(s.errs), "was deleted as revision") {
@@ -134,7 +134,7 @@ func TestWaitsEnd(t *testing.T) {
 
 	// On a busy machine, the time may run out before the first answer.
 	eventually(t, "unpublish --wait times out with a site away", func() error {
-		_, errs, code := hq.says("unpublish", "app/web:1", "--wait", "--timeout", "2s")
+		_, errs, code := hq.ctlWithStderr("unpublish", "app/web:1", "--wait", "--timeout", "2s")
 		if code != 5 {
 			t.Fatalf("unpublish --wait with a site away: exit %d, %s", code, errs)
 		}
@@ -144,13 +144,13 @@ func TestWaitsEnd(t *testing.T) {
 		return nil
 	})
 	sites["gd-a"].start()
-	if _, errs, code := hq.says("unpublish", "app/web:1", "--wait"); code != 3 || !strings.Contains(string(errs), "complete at 2 of 3 sites; 1 kept a tag that someone changed there") {
+	if _, errs, code := hq.ctlWithStderr("unpublish", "app/web:1", "--wait"); code != 3 || !strings.Contains(string(errs), "complete at 2 of 3 sites; 1 kept a tag that someone changed there") {
 		t.Errorf("unpublish --wait with a site that keeps its own: exit %d, %s", code, errs)
 	}
-	if err := gone(t, sites["gd-a"], "app/web:1"); err != nil {
+	if err := checkGone(t, sites["gd-a"], "app/web:1"); err != nil {
 		t.Error(err)
 	}
-	shows(t, sites["rp-a"], "app/web:1", changed)
+	waitServes(t, sites["rp-a"], "app/web:1", changed)
 }
 
 // TestConflict_Long: two registries and a witness. A tag is pushed differently at both while one agent is down. All
@@ -171,18 +171,18 @@ func TestConflict_Long(t *testing.T) {
 	for i, keep := range []string{"loser", "winner", "superseded winner", "lost winner"} {
 		ref := fmt.Sprintf("app/web:%d", i)
 		old := push(t, sites["hq-a"], ref, image(t, 1<<16, 1))
-		sites["hq-a"].quiet(ref, old)
+		sites["hq-a"].waitDeliveredEverywhere(ref, old)
 
 		sites["hq-b"].kill()
 		winner := push(t, sites["hq-a"], ref, image(t, 1<<16, 1))
 		loser := push(t, sites["hq-b"], ref, image(t, 1<<16, 1))
-		shows(t, sites["gd-a"], ref, winner) // published by a majority: hq-a and the witness
+		waitServes(t, sites["gd-a"], ref, winner) // published by a majority: hq-a and the witness
 		sites["hq-b"].start()
-		shows(t, sites["hq-b"], ref, winner)
+		waitServes(t, sites["hq-b"], ref, winner)
 
 		var doc conflictDoc
 		eventually(t, "the conflict is listed", func() error {
-			sites["hq-w"].document(&doc, "conflicts")
+			sites["hq-w"].ctlJSON(&doc, "conflicts")
 			if len(doc.Conflicts) != 1 {
 				return fmt.Errorf("%+v", doc)
 			}
@@ -193,12 +193,12 @@ func TestConflict_Long(t *testing.T) {
 			t.Errorf("listed: %+v, pushed: %s at hq-a, %s at hq-b", c, winner, loser)
 		}
 		eventually(t, "tree says so", func() error {
-			if out, _ := sites["hq-a"].ask(nil, "tree"); !strings.Contains(string(out), `"conflict"`) {
+			if out, _ := sites["hq-a"].getDocument(nil, "tree"); !strings.Contains(string(out), `"conflict"`) {
 				return fmt.Errorf("%s", out)
 			}
 			return nil
 		})
-		if got := holds(t, sites["hq-b"], "app/web"); len(got) != 1 {
+		if got := holdDirs(t, sites["hq-b"], "app/web"); len(got) != 1 {
 			t.Errorf("hq-b holds %v", got)
 		}
 
@@ -211,9 +211,9 @@ func TestConflict_Long(t *testing.T) {
 			kept = loser
 		case "superseded winner", "lost winner":
 			later := push(t, sites["hq-a"], ref, image(t, 1<<16, 1))
-			shows(t, sites["hq-b"], ref, later)
+			waitServes(t, sites["hq-b"], ref, later)
 			before := c.Winner
-			sites["hq-w"].document(&doc, "conflicts")
+			sites["hq-w"].ctlJSON(&doc, "conflicts")
 			if c = doc.Conflicts[0]; c.Winner != before || c.Winner.PushedAt.IsZero() || c.Now.Digest != later || c.Now.Site != "hq-a" {
 				t.Errorf("listed after %s had come: %+v, before: %+v", later, c, before)
 			}
@@ -224,7 +224,7 @@ func TestConflict_Long(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			_, out, code := sites["hq-w"].says("conflicts", "settle", ref, "--keep", winner)
+			_, out, code := sites["hq-w"].ctlWithStderr("conflicts", "settle", ref, "--keep", winner)
 			if code != 1 || !strings.Contains(string(out), "push it again, or keep "+c.Now.Digest+" (shown now) or "+loser+" (lost, held at hq-b)") {
 				t.Errorf("keeping what no site has: exit %d, %s", code, out)
 			}
@@ -245,14 +245,14 @@ func TestConflict_Long(t *testing.T) {
 			t.Errorf("settle said %+v", said)
 		}
 		for _, s := range []string{"hq-a", "hq-b", "gd-a"} {
-			shows(t, sites[s], ref, kept)
+			waitServes(t, sites[s], ref, kept)
 		}
-		sites["hq-b"].document(&doc, "conflicts")
+		sites["hq-b"].ctlJSON(&doc, "conflicts")
 		if len(doc.Conflicts) != 0 {
 			t.Errorf("still listed: %+v", doc)
 		}
 		eventually(t, "hq-b releases its hold", func() error {
-			if got := holds(t, sites["hq-b"], "app/web"); len(got) > 0 {
+			if got := holdDirs(t, sites["hq-b"], "app/web"); len(got) > 0 {
 				return fmt.Errorf("it holds %v", got)
 			}
 			return nil

@@ -25,7 +25,7 @@ func TestUpgrade_Deltas_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	dir := released(t, "f0f9bd54a67ad0a583057e39f302316455881563")
+	dir := releasePrograms(t, "f0f9bd54a67ad0a583057e39f302316455881563")
 	old := func(s *site) { s.binary = filepath.Join(dir, "fanoutd") }
 	const always = "delta: always\n"
 	sites := start(t, spec{name: "hq-a", group: "hq"},
@@ -36,7 +36,7 @@ func TestUpgrade_Deltas_Long(t *testing.T) {
 	// A maker that gets no processor time for ten seconds refuses a delta, so there may be several updates.
 	for version := 1; version <= 10 && slices.ContainsFunc([]string{"gd-a", "sz-a", "hn-a", "cs-a"}, lacksDelta); version++ {
 		ref := fmt.Sprint("app/web:", version)
-		hq.quiet(ref, push(t, hq, ref, jarImage(t, version)))
+		hq.waitDeliveredEverywhere(ref, push(t, hq, ref, jarImage(t, version)))
 	}
 	for name, opened := range map[string]bool{"gd-a": false, "cs-a": false, "hn-a": true} {
 		s := sites[name]

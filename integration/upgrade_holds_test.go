@@ -15,7 +15,7 @@ func TestUpgrade_Holds_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	dir := released(t, "c4a26b8c244463027a4af138e163b1541c9fdd2a")
+	dir := releasePrograms(t, "c4a26b8c244463027a4af138e163b1541c9fdd2a")
 	old, now := tool{t, dir}, tool{t, binaries}
 	use := func(s *site) { s.binary = filepath.Join(dir, "fanoutd") }
 	const often, size = "sweep: {interval: 2s}\n", 256 << 10
@@ -27,23 +27,23 @@ func TestUpgrade_Holds_Long(t *testing.T) {
 	)
 	hq := sites["hq-a"]
 	deleted, was := push(t, hq, "app/gone:1", image(t, size, 1)), push(t, hq, "prod/web:1", image(t, size, 1))
-	hq.quiet("app/gone:1", deleted)
-	hq.quiet("prod/web:1", was)
-	old.does(hq, "unpublish", "app/gone:1", "--wait")
+	hq.waitDeliveredEverywhere("app/gone:1", deleted)
+	hq.waitDeliveredEverywhere("prod/web:1", was)
+	old.mustRun(hq, "unpublish", "app/gone:1", "--wait")
 	policies := filepath.Join(t.TempDir(), "policies.yaml")
 	if err := os.WriteFile(policies, []byte(oldPolicies), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	old.does(hq, "policy", "apply", "-f", policies)
+	old.mustRun(hq, "policy", "apply", "-f", policies)
 	is := push(t, hq, "prod/web:1", image(t, size, 1))
 	(&upgrade{t: t, sites: sites}).published("prod/web:1", is)
-	old.does(hq, "promote", "prod/web:1", "--yes", "--wait")
+	old.mustRun(hq, "promote", "prod/web:1", "--yes", "--wait")
 
 	// holdsAre waits until a site has a number of holds in the teams' repositories, and another one in fanout's.
 	holdsAre := func(s *site, beside, private int) {
 		t.Helper()
 		eventually(t, "the holds of "+s.name, func() error {
-			all := strings.Join(append(holds(t, s, "app/gone"), holds(t, s, "prod/web")...), "\n")
+			all := strings.Join(append(holdDirs(t, s, "app/gone"), holdDirs(t, s, "prod/web")...), "\n")
 			if strings.Count(all, "fanout-hold.") != beside || strings.Count(all, "fanout/held/") != 2*private {
 				return fmt.Errorf("they are\n%s", all)
 			}
@@ -71,15 +71,15 @@ func TestUpgrade_Holds_Long(t *testing.T) {
 	holdsAre(sites["sz-a"], 2, 1) // with its old configuration, staged content can still be pulled
 
 	var list struct{ Rollouts []struct{ ID string } }
-	hq.document(&list, "rollout", "list", "--all")
+	hq.ctlJSON(&list, "rollout", "list", "--all")
 	before := hq.link.down.Load()
-	now.does(hq, "rollout", "rollback", list.Rollouts[0].ID, "--yes")
-	now.does(hq, "undo", "app/gone:1")
+	now.mustRun(hq, "rollout", "rollback", list.Rollouts[0].ID, "--yes")
+	now.mustRun(hq, "undo", "app/gone:1")
 	for _, s := range sites {
 		if s != hq { // headquarters still shows what was pushed there
-			shows(t, s, "prod/web:1", was)
+			waitServes(t, s, "prod/web:1", was)
 		}
-		shows(t, s, "app/gone:1", deleted)
+		waitServes(t, s, "app/gone:1", deleted)
 	}
-	between(t, "a rollback and an undo", hq.link.down.Load()-before, 0, size/2)
+	requireBytesBetween(t, "a rollback and an undo", hq.link.down.Load()-before, 0, size/2)
 }

@@ -16,15 +16,15 @@ func TestUpgrade_Pulls_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	dir := released(t, "33054cca9b5379a2097c49ba45a87cc5252962eb")
+	dir := releasePrograms(t, "33054cca9b5379a2097c49ba45a87cc5252962eb")
 	old := func(s *site) { s.binary = filepath.Join(dir, "fanoutd") }
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", laid: old}, spec{name: "sz-a", group: "hq/gd/sz"})
 	hq, gd, sz := sites["hq-a"], sites["gd-a"], sites["sz-a"]
-	hq.quiet("payroll/app:1", push(t, hq, "payroll/app:1", image(t, 1<<10, 1)))
+	hq.waitDeliveredEverywhere("payroll/app:1", push(t, hq, "payroll/app:1", image(t, 1<<10, 1)))
 	says := func(command, words string) (stdout string) {
 		t.Helper()
 		eventually(t, command, func() error {
-			out, stderr, code := hq.says(strings.Fields(command)...)
+			out, stderr, code := hq.ctlWithStderr(strings.Fields(command)...)
 			if stdout = string(out); code != 0 || !strings.Contains(stdout+string(stderr), words) {
 				return fmt.Errorf("exit code %d, want %q in:\n%s%s", code, words, stdout, stderr)
 			}

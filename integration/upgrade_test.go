@@ -33,7 +33,7 @@ func TestUpgrade_Long(t *testing.T) {
 	t.Parallel()
 	for _, f := range storageFormats {
 		t.Run(fmt.Sprintf("format %d of %.7s", f.format, f.commit), func(t *testing.T) {
-			u := newUpgrade(t, released(t, f.commit))
+			u := newUpgrade(t, releasePrograms(t, f.commit))
 			began := time.Now()
 			u.fill()
 			u.keep()
@@ -123,13 +123,13 @@ func (u *upgrade) fill() {
 		u.delivered[ref] = push(t, at, ref, image(t, 16<<10, 2))
 		return u.delivered[ref]
 	}
-	u.old.does(a, "policy", "apply", "-f", u.file("policies.yaml", oldPolicies))
-	a.quiet("app/web:1", small(a, "app/web:1"))
+	u.old.mustRun(a, "policy", "apply", "-f", u.file("policies.yaml", oldPolicies))
+	a.waitDeliveredEverywhere("app/web:1", small(a, "app/web:1"))
 	small(a, "app/web:1") // the tag moves
 	small(b, "app/web:2")
 	u.kept = push(t, a, "app/gone:1", image(t, 16<<10, 2))
-	a.quiet("app/gone:1", u.kept)
-	u.old.does(a, "unpublish", "app/gone:1", "--wait")
+	a.waitDeliveredEverywhere("app/gone:1", u.kept)
+	u.old.mustRun(a, "unpublish", "app/gone:1", "--wait")
 	for { // until neither agent knew about the push at the other master
 		ref := fmt.Sprint("app/contested:", len(u.delivered))
 		both := &pushes{t: t, acked: map[string]string{}}
@@ -145,11 +145,11 @@ func (u *upgrade) fill() {
 					return fmt.Errorf("%+v", w)
 				}
 			}
-			return errors.Join(head(t, a, ref, won), head(t, b, ref, won))
+			return errors.Join(checkServes(t, a, ref, won), checkServes(t, b, ref, won))
 		})
 		u.delivered[ref] = won
 		var doc conflictDoc
-		a.document(&doc, "conflicts")
+		a.ctlJSON(&doc, "conflicts")
 		if len(doc.Conflicts) > 0 {
 			u.contested = ref
 			break
@@ -160,14 +160,14 @@ func (u *upgrade) fill() {
 	plan := u.file("plan.yaml", oldPlan)
 	ended := push(t, a, "prod/api:1", image(t, 16<<10, 2))
 	u.published("prod/api:1", ended)
-	u.old.does(a, "promote", "prod/api:1", "--yes", "--wait")
+	u.old.mustRun(a, "promote", "prod/api:1", "--yes", "--wait")
 	u.delivered["prod/api:1"] = ended
 	u.release = push(t, b, "prod/web:1", image(t, 16<<10, 2))
 	u.published("prod/web:1", u.release)
-	u.old.does(a, "promote", "prod/web:1", "--plan", plan, "--yes")
+	u.old.mustRun(a, "promote", "prod/web:1", "--plan", plan, "--yes")
 	eventually(t, "the promotion waits for an approval", func() error {
 		var list struct{ Rollouts []struct{ ID, Phase string } }
-		a.document(&list, "rollout", "list")
+		a.ctlJSON(&list, "rollout", "list")
 		for _, r := range list.Rollouts {
 			if r.Phase == "awaiting-approval" {
 				u.running = r.ID
@@ -177,9 +177,9 @@ func (u *upgrade) fill() {
 		return fmt.Errorf("%+v", list)
 	})
 	for ref, digest := range u.delivered {
-		a.quiet(ref, digest)
+		a.waitDeliveredEverywhere(ref, digest)
 	}
-	u.old.does(u.sites["hn-a"], "freeze", "hq/hn", "--reason", "stocktaking", "--until", "10h")
+	u.old.mustRun(u.sites["hn-a"], "freeze", "hq/hn", "--reason", "stocktaking", "--until", "10h")
 
 	for _, command := range []string{
 		"images app/** --all", "conflicts", "deletions", "policy list", "rollout list", "rollout show " + u.running,
@@ -191,7 +191,7 @@ func (u *upgrade) fill() {
 		}
 		u.documents[command] = doc
 	}
-	u.old.does(a, "catalog", "save", filepath.Join(u.files, "catalog"))
+	u.old.mustRun(a, "catalog", "save", filepath.Join(u.files, "catalog"))
 	u.understood(filepath.Join(u.files, "catalog"))
 
 	// The city receives a part of a large image.
@@ -199,7 +199,7 @@ func (u *upgrade) fill() {
 	link.throttle(4 * mib)
 	before := link.down.Load()
 	u.large = push(t, a, "large/image:1", image(t, largeSize, 1))
-	link.crossing(t, before, largeSize/2)
+	link.waitCarried(t, before, largeSize/2)
 	u.sites["sz-a"].kill()
 	u.crossed = link.down.Load() - before
 	link.throttle(64 << 10)
@@ -267,7 +267,7 @@ func (u *upgrade) pass(name string, order []string) {
 		}
 	}
 	pushed := stop()
-	link.free()
+	link.unthrottle()
 	t.Logf("%s: all agents replaced after %s, %d pushes meanwhile", name, time.Since(began), len(pushed))
 
 	for _, s := range u.sites {
@@ -281,19 +281,19 @@ func (u *upgrade) pass(name string, order []string) {
 	u.unchanged(a)
 	for _, name := range []string{"hq-a", "hq-b", "gd-a", "sz-a"} {
 		for ref, digest := range pushed {
-			shows(t, u.sites[name], ref, digest)
+			waitServes(t, u.sites[name], ref, digest)
 		}
 		for ref, digest := range u.delivered {
-			shows(t, u.sites[name], ref, digest)
+			waitServes(t, u.sites[name], ref, digest)
 		}
 	}
-	shows(t, u.sites["sz-a"], "large/image:1", u.large)
+	waitServes(t, u.sites["sz-a"], "large/image:1", u.large)
 	const (
 		perPush = 8 << 10                  // including its manifest and record
 		lost    = streams*piece + buffered // at each of two restarts
 	)
-	most := framed(largeSize-u.crossed+int64(len(pushed))*perPush) + 2*lost
-	between(t, "the rest of a large blob", link.down.Load()-before, 0, most)
+	most := maxLinkBytes(largeSize-u.crossed+int64(len(pushed))*perPush) + 2*lost
+	requireBytesBetween(t, "the rest of a large blob", link.down.Load()-before, 0, most)
 	u.continues()
 	t.Logf("%s: done after %s", name, time.Since(began))
 }
@@ -337,7 +337,7 @@ func (u *upgrade) unchanged(at ...*site) {
 				}
 				eventually(u.t, command+" at "+s.name+" says what it did", func() error {
 					is, err := c.document(s, strings.Fields(command)...)
-					return errors.Join(err, lacks(was, is, moving...))
+					return errors.Join(err, checkNothingLost(was, is, moving...))
 				})
 			}
 		}
@@ -348,28 +348,28 @@ func (u *upgrade) unchanged(at ...*site) {
 func (u *upgrade) continues() {
 	t, a, hn := u.t, u.sites["hq-a"], u.sites["hn-a"]
 	t.Helper()
-	u.now.does(a, "policy", "apply", "-f", filepath.Join(u.files, "policies.yaml"))
-	u.now.does(a, "promote", "prod/api:1", "--plan", filepath.Join(u.files, "plan.yaml"), "--dry-run")
-	u.old.does(a, "rollout", "approve", u.running, "--yes")
-	shows(t, u.sites["sz-a"], "prod/web:1", u.release)
-	u.now.does(a, "rollout", "watch", u.running)
-	u.now.does(a, "undo", "app/gone:1")
-	shows(t, u.sites["sz-a"], "app/gone:1", u.kept)
-	if err := gone(t, hn, "app/gone:1"); err != nil {
+	u.now.mustRun(a, "policy", "apply", "-f", filepath.Join(u.files, "policies.yaml"))
+	u.now.mustRun(a, "promote", "prod/api:1", "--plan", filepath.Join(u.files, "plan.yaml"), "--dry-run")
+	u.old.mustRun(a, "rollout", "approve", u.running, "--yes")
+	waitServes(t, u.sites["sz-a"], "prod/web:1", u.release)
+	u.now.mustRun(a, "rollout", "watch", u.running)
+	u.now.mustRun(a, "undo", "app/gone:1")
+	waitServes(t, u.sites["sz-a"], "app/gone:1", u.kept)
+	if err := checkGone(t, hn, "app/gone:1"); err != nil {
 		t.Errorf("%s is frozen: %v", hn.name, err)
 	}
-	u.old.does(hn, "thaw", "hq/hn")
-	shows(t, hn, "app/gone:1", u.kept)
-	shows(t, hn, "large/image:1", u.large)
-	u.old.does(a, "conflicts", "settle", u.contested, "--keep", u.delivered[u.contested])
+	u.old.mustRun(hn, "thaw", "hq/hn")
+	waitServes(t, hn, "app/gone:1", u.kept)
+	waitServes(t, hn, "large/image:1", u.large)
+	u.old.mustRun(a, "conflicts", "settle", u.contested, "--keep", u.delivered[u.contested])
 	var doc conflictDoc
-	a.document(&doc, "conflicts")
+	a.ctlJSON(&doc, "conflicts")
 	if len(doc.Conflicts) != 0 {
 		t.Errorf("conflicts: %+v", doc)
 	}
 	u.saved(filepath.Join(u.files, "catalog")) // with the old release
 	again := filepath.Join(u.files, "catalog-again")
-	u.old.does(a, "catalog", "save", again) // it can read what it saves
+	u.old.mustRun(a, "catalog", "save", again) // it can read what it saves
 	u.saved(again)
 }
 
@@ -453,5 +453,5 @@ func (u *upgrade) refusesTheOld() {
 	s.start()
 	s.waitReady()
 	digest := push(t, u.sites["hq-a"], "app/last:1", image(t, 16<<10, 1))
-	shows(t, u.sites["sz-a"], "app/last:1", digest)
+	waitServes(t, u.sites["sz-a"], "app/last:1", digest)
 }

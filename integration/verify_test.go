@@ -49,20 +49,20 @@ func TestVerify(t *testing.T) {
 		return h.String()
 	}
 	signature := sign(t, hq, "app/web", digest, "signed")
-	hq.quiet("app/multi:1", index.String())
-	hq.quiet("app/web:same", digest)
+	hq.waitDeliveredEverywhere("app/multi:1", index.String())
+	hq.waitDeliveredEverywhere("app/web:same", digest)
 	eventually(t, "the signature is in the province", func() error {
 		_, _, err := sites["gd-a"].read("app/web", "manifests", signature)
 		return err
 	})
-	hq.quiet("app/web:1", digest)
+	hq.waitDeliveredEverywhere("app/web:1", digest)
 	for _, at := range []string{"hq-a", "hq-b", "gd-a"} {
 		s, asked := sites[at], hq
 		if at == "gd-a" {
 			asked = s
 		}
-		asked.finds(at, nil)
-		asked.finds(at, []string{"--deep"})
+		asked.requireDifferences(at, nil)
+		asked.requireDifferences(at, []string{"--deep"})
 		deep, _ := asked.verify(at, at, "--deep")
 		if deep.View == "" || deep.View != deep.Shown || deep.Refs != 3 || deep.Bytes < 110<<10 || deep.Bytes > 130<<10 {
 			t.Errorf("%s: %+v: want 3 refs, and each blob read once", at, deep)
@@ -70,15 +70,15 @@ func TestVerify(t *testing.T) {
 		if at == "hq-a" {
 			continue
 		}
-		s.lose(layer(0))
-		s.flip(layer(1))
-		s.lose(child.String())
+		s.removeContent(layer(0))
+		s.flipBit(layer(1))
+		s.removeContent(child.String())
 		lost := []string{
 			"app/web:1 missing-blob " + layer(0), "app/web:same missing-blob " + layer(0), "app/multi:1 missing-blob " + layer(0),
 			"app/multi:1 missing-manifest " + child.String(),
 		}
-		asked.finds(at, nil, lost...)
-		asked.finds(at, []string{"--deep"}, append(lost,
+		asked.requireDifferences(at, nil, lost...)
+		asked.requireDifferences(at, []string{"--deep"}, append(lost,
 			"app/web:1 wrong-bytes "+layer(1), "app/web:same wrong-bytes "+layer(1), "app/multi:1 wrong-bytes "+layer(1))...)
 		if v, code := asked.verify(at, at, "--deep", "--repair"); code != 0 || v.Repaired != 3 {
 			t.Fatalf("repairing %s: exit %d, %+v", at, code, v)
@@ -86,29 +86,29 @@ func TestVerify(t *testing.T) {
 			t.Errorf("repairing %s checked %d refs and %d blobs, verifying at %d and %d", at, v.Refs, v.Blobs, deep.Refs, deep.Blobs)
 		}
 		for _, d := range []string{layer(0), layer(1), child.String()} {
-			if err := s.intact(d); err != nil {
+			if err := s.checkStored(d); err != nil {
 				t.Error(err)
 			}
 		}
 		// The manifest of a tag, and the list of referrers.
-		s.lose(index.String())
-		s.flip(digest)
+		s.removeContent(index.String())
+		s.flipBit(digest)
 		tag := filepath.Join(s.dir, "registry", "data", "docker", "registry", "v2", "repositories", "app", "web", "_manifests", "tags", strings.Replace(digest, ":", "-", 1))
 		if err := os.RemoveAll(tag); err != nil {
 			t.Fatal(err)
 		}
-		asked.finds(at, []string{"--deep"}, "app/multi:1 missing-manifest "+index.String(), "app/web:1 wrong-bytes "+digest, "app/web:same wrong-bytes "+digest,
+		asked.requireDifferences(at, []string{"--deep"}, "app/multi:1 missing-manifest "+index.String(), "app/web:1 wrong-bytes "+digest, "app/web:same wrong-bytes "+digest,
 			"app/web:1 missing-referrer "+signature, "app/web:same missing-referrer "+signature)
 		if v, code := asked.verify(at, at, "--deep", "--repair"); code != 0 {
 			t.Fatalf("repairing %s: exit %d, %+v", at, code, v)
 		}
 		for _, d := range []string{index.String(), digest} {
-			if err := s.intact(d); err != nil {
+			if err := s.checkStored(d); err != nil {
 				t.Error(err)
 			}
 		}
-		shows(t, s, "app/multi:1", index.String())
-		shows(t, s, "app/web:1", digest)
+		waitServes(t, s, "app/multi:1", index.String())
+		waitServes(t, s, "app/web:1", digest)
 	}
 	verifyDeleted(t, sites)
 	diffs(t, sites)
@@ -119,7 +119,7 @@ func TestVerify(t *testing.T) {
 func verifyDeleted(t *testing.T, sites map[string]*site) {
 	gd := sites["gd-a"]
 	digest := push(t, sites["hq-a"], "app/gone:1", image(t, 1<<10, 1))
-	sites["hq-a"].quiet("app/gone:1", digest)
+	sites["hq-a"].waitDeliveredEverywhere("app/gone:1", digest)
 	if err := remote.Delete(reference(t, gd, "app/gone:1")); err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +127,7 @@ func verifyDeleted(t *testing.T, sites map[string]*site) {
 	if code != 0 || v.State != "accepted" || len(v.Differences) != 1 || v.Differences[0].Kind != "missing-tag" || v.Differences[0].Digest != digest {
 		t.Errorf("exit %d, %+v", code, v)
 	}
-	if err := gone(t, gd, "app/gone:1"); err != nil {
+	if err := checkGone(t, gd, "app/gone:1"); err != nil {
 		t.Error(err)
 	}
 }
@@ -138,7 +138,7 @@ func diffs(t *testing.T, sites map[string]*site) {
 		t.Errorf("exit %d: %s", code, out)
 	}
 	digest := push(t, sites["hq-a"], "app/apart:1", image(t, 1<<10, 1))
-	sites["hq-a"].quiet("app/apart:1", digest)
+	sites["hq-a"].waitDeliveredEverywhere("app/apart:1", digest)
 	if err := remote.Delete(reference(t, sites["hq-b"], "app/apart:1")); err != nil {
 		t.Fatal(err)
 	}
@@ -159,7 +159,7 @@ func diffs(t *testing.T, sites map[string]*site) {
 		}
 		return nil
 	})
-	sites["hq-a"].quiet("app/apart:1", push(t, sites["hq-b"], "app/apart:1", image(t, 1<<10, 1)))
+	sites["hq-a"].waitDeliveredEverywhere("app/apart:1", push(t, sites["hq-b"], "app/apart:1", image(t, 1<<10, 1)))
 }
 
 // verifyAll: without a site, all sites are checked. A site that can't be reached is reported as such. A
@@ -188,7 +188,7 @@ func verifyAll(t *testing.T, sites map[string]*site) {
 	})
 	eventually(t, "so it is if it is named", func() error { // the group may elect another root meanwhile
 		v, code := hq.verify("hq-b", "hq-b")
-		_, errs, diff := hq.says("diff", "hq-a", "hq-b")
+		_, errs, diff := hq.ctlWithStderr("diff", "hq-a", "hq-b")
 		if code != 3 || v.State != "unreachable" || v.Reason == "" || diff != 3 || !strings.Contains(string(errs), "hq-b could not be checked: ") {
 			return fmt.Errorf("exit %d, %+v; diff: exit %d, %s", code, v, diff, errs)
 		}

@@ -85,7 +85,7 @@ func TestWebPage_Long(t *testing.T) {
 	push(t, hq, "base/os:12", image(t, 1<<18, 2))
 	digest := push(t, hq, "shop/web:2.4.1", image(t, 1<<18, 3))
 	for _, s := range sites {
-		shows(t, s, "shop/web:2.4.1", digest)
+		waitServes(t, s, "shop/web:2.4.1", digest)
 	}
 	var looks []webLook
 	for _, v := range screens {
@@ -107,7 +107,7 @@ func TestWebPage_Long(t *testing.T) {
 	}
 	if *webScreenshots != "" {
 		pace(sites, rate.Inf) // the screenshot should show a rollout, not a link that is too slow for nine sites
-		shows(t, sites["zz-a"], "shop/web:2.5.0", newer)
+		waitServes(t, sites["zz-a"], "shop/web:2.5.0", newer)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*waitLimit)
 	defer cancel()
@@ -218,7 +218,7 @@ func followed(t *testing.T, changed, asked *site, l webLook) {
 					Freeze *struct{}
 				}
 			}
-			if _, err := asked.ask(&doc, "tree", "group", changed.group); err != nil {
+			if _, err := asked.getDocument(&doc, "tree", "group", changed.group); err != nil {
 				return err
 			}
 			if len(doc.Groups) == 0 || (doc.Groups[0].Freeze != nil) != freeze {

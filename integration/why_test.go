@@ -16,7 +16,7 @@ func TestWhy(t *testing.T) {
 	t.Parallel()
 	hq, _, sz, harbor := whyFabric(t)
 
-	w := hq.why("team/app:1", "sz-a", func(w view.Why) bool { return w.Cause == "quota" && w.Hops[len(w.Hops)-1].Live })
+	w := hq.waitWhy("team/app:1", "sz-a", func(w view.Why) bool { return w.Cause == "quota" && w.Hops[len(w.Hops)-1].Live })
 	if len(w.Hops) != 3 || w.Hops[0].State != "delivered" || w.Hops[1].Site != "gd-a" || w.Hops[1].State != "delivered" {
 		t.Errorf("the way: %+v", w.Hops)
 	}
@@ -27,23 +27,23 @@ func TestWhy(t *testing.T) {
 		t.Errorf("the answer: %q, %q", w.Answer, w.Mend)
 	}
 	// A completed delivery is reported with its bytes and its source.
-	w = hq.why("team/app:1", "gd-a", func(w view.Why) bool { return w.State == "delivered" && w.Hops[len(w.Hops)-1].Receipt != nil })
+	w = hq.waitWhy("team/app:1", "gd-a", func(w view.Why) bool { return w.State == "delivered" && w.Hops[len(w.Hops)-1].Receipt != nil })
 	if r := w.Hops[len(w.Hops)-1].Receipt; r.Bytes < 64<<10 || !slices.Equal(r.Sources, []string{"hq-a"}) {
 		t.Errorf("the receipt: %+v", r)
 	}
-	if _, errs, code := hq.says("why", "team/app:1", "sz-b"); code != 1 || !strings.Contains(string(errs), "similar names: sz-a") {
+	if _, errs, code := hq.ctlWithStderr("why", "team/app:1", "sz-b"); code != 1 || !strings.Contains(string(errs), "similar names: sz-a") {
 		t.Errorf("of a site that is not there: exit %d: %s", code, errs)
 	}
 	inTransit(t, hq)
 
 	sz.kill()
-	w = hq.why("app/web:1", "sz-a", causedBy("unreachable"))
+	w = hq.waitWhy("app/web:1", "sz-a", causedBy("unreachable"))
 	if !strings.Contains(w.Mend, "start the agent") {
 		t.Errorf("of a dead city: %+v", w)
 	}
 	harbor.SetProject("team", harbortest.Project{})
 	sz.start()
-	hq.why("team/app:1", "sz-a", func(w view.Why) bool { return w.State == "delivered" && w.Cause == "" })
+	hq.waitWhy("team/app:1", "sz-a", func(w view.Why) bool { return w.State == "delivered" && w.Cause == "" })
 }
 
 // inTransit: for an image in transfer, why and top report the source and what is left.
@@ -51,18 +51,18 @@ func inTransit(t *testing.T, hq *site) {
 	t.Helper()
 	hq.link.throttle(256 << 10)
 	push(t, hq, "app/big:1", image(t, 4<<20, 1))
-	w := hq.why("app/big:1", "gd-a", func(w view.Why) bool { return w.State == "delivering" && w.Hops[len(w.Hops)-1].Rate > 0 })
+	w := hq.waitWhy("app/big:1", "gd-a", func(w view.Why) bool { return w.State == "delivering" && w.Hops[len(w.Hops)-1].Rate > 0 })
 	if last := w.Hops[len(w.Hops)-1]; !last.Live || last.Source != "hq-a" || last.BytesTotal < 4<<20 || last.BytesLeft == 0 || !strings.Contains(w.Answer, " comes from hq-a at ") {
 		t.Errorf("image in transfer: %+v", w)
 	}
-	top, err := asks[view.Top](hq, "top")
+	top, err := ctlTextAndJSON[view.Top](hq, "top")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if !slices.ContainsFunc(top.Links, func(l view.Link) bool { return l.From == "hq" && l.To == "hq/gd" && l.BytesLeft > 0 }) || len(top.Absent) != 0 {
 		t.Errorf("top: %+v", top)
 	}
-	hq.link.free()
+	hq.link.unthrottle()
 }
 
 // TestProvinceWithoutHeadquarters: while headquarters is unreachable, a province's own agent still reports
@@ -70,7 +70,7 @@ func inTransit(t *testing.T, hq *site) {
 func TestProvinceWithoutHeadquarters(t *testing.T) {
 	t.Parallel()
 	hq, gd, sz, _ := whyFabric(t)
-	gd.why("team/app:1", "sz-a", causedBy("quota"))
+	gd.waitWhy("team/app:1", "sz-a", causedBy("quota"))
 	hq.kill()
 
 	var tree view.Tree
@@ -87,24 +87,24 @@ func TestProvinceWithoutHeadquarters(t *testing.T) {
 		return nil
 	}
 	eventually(t, "the province's tree", func() (err error) {
-		if tree, err = asks[view.Tree](gd, "tree"); err != nil {
+		if tree, err = ctlTextAndJSON[view.Tree](gd, "tree"); err != nil {
 			return err
 		}
 		return ofTheProvince()
 	})
 	eventually(t, "the province's page", func() error {
 		tree = view.Tree{}
-		if _, err := gd.ask(&tree, "tree"); err != nil {
+		if _, err := gd.getDocument(&tree, "tree"); err != nil {
 			return err
 		}
 		return ofTheProvince()
 	})
 
-	w := gd.why("team/app:1", "sz-a", causedBy("quota"))
+	w := gd.waitWhy("team/app:1", "sz-a", causedBy("quota"))
 	if len(w.Hops) != 2 || w.Hops[0].DetachedSince == nil || !slices.ContainsFunc(w.Notes, func(n string) bool { return strings.Contains(n, "attached to no parent since") }) {
 		t.Errorf("why: %+v", w)
 	}
-	if w = gd.why("app/web:1", "gd-a", func(view.Why) bool { return true }); w.State != "delivered" {
+	if w = gd.waitWhy("app/web:1", "gd-a", func(view.Why) bool { return true }); w.State != "delivered" {
 		t.Errorf("of what is here: %+v", w)
 	}
 	eventually(t, "where, between two attempts", func() error {
@@ -123,28 +123,28 @@ func TestProvinceWithoutHeadquarters(t *testing.T) {
 
 	// The city can't know this, because its own connection to its parent works.
 	eventually(t, "the city's tree says what it can't know", func() error {
-		city, err := asks[view.Tree](sz, "tree")
+		city, err := ctlTextAndJSON[view.Tree](sz, "tree")
 		if err != nil {
 			return err
 		}
 		if c := city.CutOff; c == nil || c.Group != "hq/gd" || c.Since == nil || city.Groups[0].Group != "hq/gd/sz" {
 			return fmt.Errorf("cut off: %+v", c)
 		}
-		return says(sz.does("tree"), "hq/gd is not attached to a parent since ")
+		return checkContains(sz.mustCtl("tree"), "hq/gd is not attached to a parent since ")
 	})
-	if at, err := asks[view.Where](sz, "where", "app/web:1"); err != nil || at.CutOff == nil {
+	if at, err := ctlTextAndJSON[view.Where](sz, "where", "app/web:1"); err != nil || at.CutOff == nil {
 		t.Errorf("where, in the city: %v, %+v", err, at.CutOff)
 	}
-	w = sz.why("app/web:1", "sz-a", func(w view.Why) bool { return w.State == "delivered" })
-	if err := says(strings.Join(w.Notes, " "), "hq/gd is attached to no parent since "); err != nil {
+	w = sz.waitWhy("app/web:1", "sz-a", func(w view.Why) bool { return w.State == "delivered" })
+	if err := checkContains(strings.Join(w.Notes, " "), "hq/gd is attached to no parent since "); err != nil {
 		t.Errorf("why, in the city: %v", err)
 	}
 	if doctor, _ := sz.doctor(); doctor["sz-a"]["parent"].State != "warn" {
 		t.Errorf("doctor, in the city: %+v", doctor["sz-a"]["parent"])
 	}
-	sees(t, "the city's page says so", sz.watching("feed=tree"), `"!limits":{"cutOff":{"group":"hq/gd"`)
+	sees(t, "the city's page says so", sz.watchEvents("feed=tree"), `"!limits":{"cutOff":{"group":"hq/gd"`)
 
-	frames := gd.watching("feed=tree&feed=where:team/app:1")
+	frames := gd.watchEvents("feed=tree&feed=where:team/app:1")
 	sees(t, "the page shows the city's problem", frames, "sz-a", "failed")
 	sz.kill()
 	sees(t, "the page follows", frames, "sz-a", "unreachable")

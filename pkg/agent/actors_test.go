@@ -27,7 +27,7 @@ import (
 // act is a call of alice.
 type act struct {
 	method string
-	at     *joined // nil: the first member of headquarters, which forwards calls to the second
+	at     *joinedSite // nil: the first member of headquarters, which forwards calls to the second
 	before func()
 	call   func(context.Context, adminv1.AdminServiceClient) error
 	event  string // the reason of the event about it; empty: the call is refused here
@@ -48,8 +48,8 @@ func testActors(t *testing.T) {
 			t.Errorf("%s is missing in the list of this test", name)
 		}
 	}
-	sites := []*joined{f.hq, f.second, f.gd}
-	clients := map[*joined]adminv1.AdminServiceClient{}
+	sites := []*joinedSite{f.hq, f.second, f.gd}
+	clients := map[*joinedSite]adminv1.AdminServiceClient{}
 	for _, s := range sites {
 		clients[s] = f.alice(s)
 	}
@@ -116,8 +116,8 @@ func testActors(t *testing.T) {
 func TestActors_Agents(t *testing.T) { inWorld(t, testActorsAgents) }
 
 func testActorsAgents(t *testing.T) {
-	f := newIssuing(t, time.Hour)
-	sites := []*joined{f.join("hq/gd", "gd-a"), f.join("hq/gd", "gd-b")}
+	f := newIssuingFabric(t, time.Hour)
+	sites := []*joinedSite{f.join("hq/gd", "gd-a"), f.join("hq/gd", "gd-b")}
 	eventually(t, "roles apply at headquarters", func() error {
 		_, err := f.hq.admin.SetAccess(t.Context(), &adminv1.SetAccessRequest{
 			Access: &catalogv1.Access{Bindings: []*catalogv1.AccessBinding{{Role: "admin", Users: []string{"alice"}}}}})
@@ -138,7 +138,7 @@ func testActorsAgents(t *testing.T) {
 }
 
 // named returns an error unless an event with a reason names a person.
-func named(sites []*joined, reason, who string) error {
+func named(sites []*joinedSite, reason, who string) error {
 	var others []string
 	for _, s := range sites {
 		all, _, _ := s.Events.Since(0)
@@ -180,7 +180,7 @@ func (f *actors) acts() []act {
 			if err == nil {
 				err = disk.CloseSend()
 			}
-			return drained(disk, err)
+			return drainStream(disk, err)
 		}},
 		// It has no registry.
 		{method: "Lead", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
@@ -191,7 +191,7 @@ func (f *actors) acts() []act {
 }
 
 func (f *actors) actsOnGroups() []act {
-	var former *joined
+	var former *joinedSite
 	return []act{
 		{method: "AddMember", event: "MemberAdded", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.AddMember(ctx, &adminv1.AddMemberRequest{Site: "hq-z", RaftAddress: freeAddr(f.t), Again: true})
@@ -221,20 +221,20 @@ func (f *actors) actsOnGroups() []act {
 			if _, err := c.SetFreeze(ctx, &adminv1.SetFreezeRequest{Group: "hq/gd", Reason: "the fair", Until: until}); err != nil {
 				return err
 			}
-			return named([]*joined{f.gd}, "Frozen", "by alice")
+			return named([]*joinedSite{f.gd}, "Frozen", "by alice")
 		}},
 		{method: "SetFreeze", event: "Frozen", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			if _, err := c.SetFreeze(ctx, &adminv1.SetFreezeRequest{Group: "hq/gd",
 				Exception: &catalogv1.FreezeException{Rollout: "r0", Reason: "it leaks"}}); err != nil {
 				return err
 			}
-			return named([]*joined{f.gd}, "Frozen", "rollout r0 by alice (it leaks)")
+			return named([]*joinedSite{f.gd}, "Frozen", "rollout r0 by alice (it leaks)")
 		}},
 		{method: "SetFreeze", event: "Thawed", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			if _, err := c.SetFreeze(ctx, &adminv1.SetFreezeRequest{Group: "hq/gd", Thaw: true}); err != nil {
 				return err
 			}
-			return named([]*joined{f.gd}, "Thawed", "by alice")
+			return named([]*joinedSite{f.gd}, "Thawed", "by alice")
 		}},
 		{method: "AcceptClock", event: "ClockAccepted", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.AcceptClock(ctx, &adminv1.AcceptClockRequest{})
@@ -261,7 +261,7 @@ func (f *actors) actsOnGroups() []act {
 		{method: "OverrideRate", event: "GroupRateOverridden", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.OverrideRate(ctx, &adminv1.OverrideRateRequest{Group: "hq/gd",
 				Override: &catalogv1.RateOverride{Rate: -1, Until: timestamppb.New(time.Now().Add(time.Hour))}})
-			return cmp.Or(err, named([]*joined{f.gd}, "RateOverridden", "by alice"))
+			return cmp.Or(err, named([]*joinedSite{f.gd}, "RateOverridden", "by alice"))
 		}},
 		{method: "ApplySettings", event: "PoliciesSet", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.ApplySettings(ctx, &adminv1.ApplySettingsRequest{
@@ -317,13 +317,13 @@ func (f *actors) actsOnAccess() []act {
 			if _, err := e.Enroll(ctx); err != nil {
 				return err
 			}
-			return named([]*joined{f.gd}, "MemberAdded", "alice")
+			return named([]*joinedSite{f.gd}, "MemberAdded", "alice")
 		}},
 	}
 }
 
 func (f *actors) actsOnImages() []act {
-	ref, rollout := at(f.image), ""
+	ref, rollout := refOf(f.image), ""
 	plan := []byte(`{apiVersion: fanout/v1, kind: Plan, metadata: {name: p}, spec: {waves: [{name: all, groups: ["**"], ` +
 		`gates: {before: [{approval: {}}]}}]}}`)
 	deletion := func() {
@@ -334,7 +334,7 @@ func (f *actors) actsOnImages() []act {
 	}
 	return []act{
 		{method: "Publish", event: "Published", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
-			return drained(c.Publish(ctx, &adminv1.PublishRequest{Ref: f.image}))
+			return drainStream(c.Publish(ctx, &adminv1.PublishRequest{Ref: f.image}))
 		}},
 		{method: "SettleConflict", event: "ConflictSettled", before: func() {
 			f.propose(func() *catalogv1.Change {
@@ -350,7 +350,7 @@ func (f *actors) actsOnImages() []act {
 			return err
 		}},
 		{method: "StartRollout", event: "RolloutStarted", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
-			rec, _ := f.hq.Node.Catalog().Get(at(f.image))
+			rec, _ := f.hq.Node.Catalog().Get(refOf(f.image))
 			pinned := f.image + "@" + rec.GetTarget().GetDigest()
 			r, err := c.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{pinned}, As: "stable", Plan: plan})
 			if rollout = r.GetRollout().GetId(); err == nil && r.GetRollout().GetActor() != "alice" {
@@ -378,8 +378,8 @@ func (f *actors) actsOnImages() []act {
 			})
 		}, call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			f.push(f.gd) // for each attempt, since a worker may repair the tag first
-			err := drained(c.Verify(ctx, &adminv1.VerifyRequest{Site: "gd-a", Repair: true}))
-			return cmp.Or(err, named([]*joined{f.gd}, "Repaired", "alice"))
+			err := drainStream(c.Verify(ctx, &adminv1.VerifyRequest{Site: "gd-a", Repair: true}))
+			return cmp.Or(err, named([]*joinedSite{f.gd}, "Repaired", "alice"))
 		}},
 		{method: "Unpublish", event: "Unpublished", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.Unpublish(ctx, &adminv1.UnpublishRequest{Ref: f.image})

@@ -21,7 +21,7 @@ func testEventsFollow(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	s := hq.admin
 	for _, req := range []*adminv1.EventsRequest{{Of: "team/app:1"}, {Of: "team/app", Follow: true}, {Of: "nowhere", Follow: true}, {Of: "Team:1", Follow: true}} {
-		if err := s.Events(req, &sent[adminv1.EventsResponse]{ctx: t.Context()}); status.Code(err) != codes.NotFound {
+		if err := s.Events(req, &recordingStream[adminv1.EventsResponse]{ctx: t.Context()}); status.Code(err) != codes.NotFound {
 			t.Errorf("%v: %v", req, err)
 		}
 	}
@@ -31,7 +31,7 @@ func testEventsFollow(t *testing.T) {
 	done := make(chan error, 1)
 	go func() {
 		done <- s.Events(&adminv1.EventsRequest{Of: "team/app:1", Follow: true},
-			&piped{sent[adminv1.EventsResponse]{ctx: follow}, came})
+			&piped{recordingStream[adminv1.EventsResponse]{ctx: follow}, came})
 	}()
 	if ev := <-came; ev.GetReason() != view.NotKnown || ev.GetRef() != "team/app:1" {
 		t.Errorf("%v", ev)
@@ -54,7 +54,7 @@ func testEventsFollow(t *testing.T) {
 
 // piped sends events to a channel.
 type piped struct {
-	sent[adminv1.EventsResponse]
+	recordingStream[adminv1.EventsResponse]
 	to chan<- *adminv1.EventsResponse
 }
 

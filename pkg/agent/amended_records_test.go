@@ -38,17 +38,17 @@ func testAmendedTagBeingDeleted(t *testing.T) {
 	must(t, hq.Registry.DeleteTag(t.Context(), "app/web", "1"))
 	hq.queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "the agent sees a tag that shows nothing", func() error {
-		if digest := hq.shown(ref); digest != "" {
+		if digest := hq.servedDigest(ref); digest != "" {
 			t.Fatalf("the tag was put back, and shows %s", digest)
 		}
-		if hq.refs.DisputedFor(at(ref), "") == 0 {
+		if hq.refs.DisputedFor(refOf(ref), "") == 0 {
 			return errors.New("it does not")
 		}
 		return nil
 	})
 	deleting.Store(false)
 	until(t, "the record expires", func() bool { // publish.deletes is ignore: the tag stays absent here
-		raw, _ := hq.desired.Record(at(ref))
+		raw, _ := hq.desired.Record(refOf(ref))
 		return raw.GetLifecycle().GetExpiredAt() != nil
 	})
 }

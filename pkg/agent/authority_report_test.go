@@ -17,7 +17,7 @@ import (
 func TestAuthority_SitesReportTheirs(t *testing.T) { inWorld(t, testAuthoritySitesReportTheirs) }
 
 func testAuthoritySitesReportTheirs(t *testing.T) {
-	f := newIssuing(t, identity.DefaultTTL)
+	f := newIssuingFabric(t, identity.DefaultTTL)
 	f.join("hq/gd", "gd-a")
 	city := f.join("hq/gd/sz", "sz-a")
 	city.restartWith("renew: true", "renew: false")
@@ -47,7 +47,7 @@ func testAuthoritySitesReportTheirs(t *testing.T) {
 	must(t, identity.RotateCA(f.ca))
 	current := []uint32{keyid.Short(keyOf(t, f.ca))}
 	both := slices.Sorted(slices.Values(slices.Concat(old, current)))
-	f.hq.certified(keyOf(t, f.ca), 2)
+	f.hq.waitCertificate(keyOf(t, f.ca), 2)
 	reports(old, old)
 
 	must(t, identity.Issue(f.ca, city.Identity.ID(), identity.IssueOptions{OutDir: filepath.Dir(city.file)}))

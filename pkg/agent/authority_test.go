@@ -28,8 +28,8 @@ import (
 func TestAuthority_OutlivesItsMachine(t *testing.T) { inWorld(t, testAuthorityOutlivesItsMachine) }
 
 func testAuthorityOutlivesItsMachine(t *testing.T) {
-	f := newIssuing(t, time.Minute)
-	all := f.members()
+	f := newIssuingFabric(t, time.Minute)
+	all := f.addMembers()
 	gd := f.join("hq/gd", "gd-a")
 	for name, mode := range map[string]os.FileMode{"": 0o700, "ca.key": 0o600, "ca.crt": 0o644} {
 		if fi, err := os.Stat(filepath.Join(all[1].Config.Authority.Dir, name)); err != nil || fi.Mode().Perm() != mode {
@@ -51,11 +51,11 @@ func testAuthorityOutlivesItsMachine(t *testing.T) {
 		return nil
 	})
 	for _, s := range append(all[:], gd) {
-		s.certified(key, 2)
+		s.waitCertificate(key, 2)
 	}
 	must(t, identity.RetireCA(all[2].Config.Authority.Dir, false))
 	for _, s := range append(all[:], gd) {
-		s.certified(key, 1)
+		s.waitCertificate(key, 1)
 	}
 
 	all[0].stop()
@@ -78,22 +78,22 @@ func testAuthorityOutlivesItsMachine(t *testing.T) {
 func TestAuthority_ChangedMeanwhile(t *testing.T) { inWorld(t, testAuthorityChangedMeanwhile) }
 
 func testAuthorityChangedMeanwhile(t *testing.T) {
-	f := newIssuing(t, 30*time.Second)
-	all := f.members()
+	f := newIssuingFabric(t, 30*time.Second)
+	all := f.addMembers()
 	all[2].stop()
 	must(t, identity.RotateCA(f.ca))
 	key := keyOf(t, f.ca)
-	all[0].certified(key, 2)
-	all[1].certified(key, 2)
+	all[0].waitCertificate(key, 2)
+	all[1].waitCertificate(key, 2)
 	must(t, identity.RetireCA(f.ca, false))
-	all[0].certified(key, 1)
-	all[1].certified(key, 1)
+	all[0].waitCertificate(key, 1)
+	all[1].waitCertificate(key, 1)
 	now := time.Now()
 	must(t, os.Chtimes(filepath.Join(all[2].Config.Authority.Dir, identity.CACertFile), now, now))
 	all[2].start()
-	all[2].issues(key)
-	all[2].certified(key, 1)
-	all[0].issues(key)
+	all[2].waitAuthority(key)
+	all[2].waitCertificate(key, 1)
+	all[0].waitAuthority(key)
 }
 
 // TestAuthority_AllCertificatesEnded: headquarters and the groups below come back by themselves after a time in which
@@ -101,8 +101,8 @@ func testAuthorityChangedMeanwhile(t *testing.T) {
 func TestAuthority_AllCertificatesEnded(t *testing.T) { inWorld(t, testAuthorityAllCertificatesEnded) }
 
 func testAuthorityAllCertificatesEnded(t *testing.T) {
-	f := newIssuing(t, time.Hour)
-	all := f.members()
+	f := newIssuingFabric(t, time.Hour)
+	all := f.addMembers()
 	gd := f.join("hq/gd", "gd-a")
 	sites := append(all[:], gd)
 	var ended time.Time
@@ -124,7 +124,7 @@ func testAuthorityAllCertificatesEnded(t *testing.T) {
 	for _, s := range all {
 		s.voters(len(all))
 	}
-	gd.attached()
+	gd.waitAttached()
 }
 
 // TestAuthority_EndedBeforeMember: a new member of headquarters starts only after its first certificate has ended. It
@@ -132,11 +132,11 @@ func testAuthorityAllCertificatesEnded(t *testing.T) {
 func TestAuthority_EndedBeforeMember(t *testing.T) { inWorld(t, testAuthorityEndedBeforeMember) }
 
 func testAuthorityEndedBeforeMember(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	file, err := f.token("hq", "hq-b", time.Hour).Enroll(t.Context())
 	must(t, err)
 	must(t, identity.Issue(f.ca, identity.ID{Group: "hq", Site: "hq-b"}, identity.IssueOptions{OutDir: filepath.Dir(file), TTL: time.Nanosecond}))
-	second := &joined{t: t, file: file}
+	second := &joinedSite{t: t, file: file}
 	second.start()
 	second.voters(2)
 }
@@ -146,12 +146,12 @@ func testAuthorityEndedBeforeMember(t *testing.T) {
 func TestRenew_Removed(t *testing.T) { inWorld(t, testRenewRemoved) }
 
 func testRenewRemoved(t *testing.T) {
-	f := newIssuing(t, time.Hour)
-	all := f.members()
+	f := newIssuingFabric(t, time.Hour)
+	all := f.addMembers()
 	gd := f.join("hq/gd", "gd-a")
 	second := f.join("hq/gd", "gd-b")
 	second.voters(2)
-	for at, s := range map[*joined]*joined{gd: second, f.hq: all[2]} {
+	for at, s := range map[*joinedSite]*joinedSite{gd: second, f.hq: all[2]} {
 		eventually(t, s.Config.Site+" is removed", func() error {
 			_, err := at.admin.RemoveMember(t.Context(), &adminv1.RemoveMemberRequest{Site: s.Config.Site})
 			return err
@@ -175,13 +175,13 @@ func testRenewRemoved(t *testing.T) {
 func TestDoctor_OneAuthority(t *testing.T) { inWorld(t, testDoctorOneAuthority) }
 
 func testDoctorOneAuthority(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	file, err := f.token("hq", "hq-b", time.Hour).Enroll(t.Context())
 	must(t, err)
 	whole, err := os.ReadFile(file)
 	must(t, err)
 	before := regexp.MustCompile(`authority:\n(  .*\n)+`).ReplaceAll(whole, nil) // as earlier versions wrote it
-	second := &joined{t: t, file: file}
+	second := &joinedSite{t: t, file: file}
 	for _, tt := range []struct {
 		text       []byte
 		state, fix string
@@ -206,7 +206,7 @@ func testDoctorOneAuthority(t *testing.T) {
 func TestCopyAuthority_OnlyForMembers(t *testing.T) { inWorld(t, testCopyAuthorityOnlyForMembers) }
 
 func testCopyAuthorityOnlyForMembers(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	conn, err := gd.Peers.Conn(t.Context(), f.hq.Config.Fabric.Listen)
 	must(t, err)
@@ -228,21 +228,21 @@ func testCopyAuthorityOnlyForMembers(t *testing.T) {
 func TestRotate_Leaked(t *testing.T) { inWorld(t, testRotateLeaked) }
 
 func testRotateLeaked(t *testing.T) {
-	f := newIssuing(t, time.Minute)
+	f := newIssuingFabric(t, time.Minute)
 	gd := f.join("hq/gd", "gd-a")
 	off := f.join("hq/hn", "hn-a")
 	off.stop()
 	thief := f.asThief()
 	must(t, identity.RotateCA(f.ca))
 	key := keyOf(t, f.ca)
-	gd.certified(key, 2)
+	gd.waitCertificate(key, 2)
 	must(t, identity.RetireCA(f.ca, true))
 	if _, err := f.hq.issuer.CopyAuthority(thief, &joinv1.CopyAuthorityRequest{}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("who has the old key gets the new one: %v", err)
 	}
-	f.hq.certified(key, 1)
-	gd.certified(key, 1)
-	gd.attached()
+	f.hq.waitCertificate(key, 1)
+	gd.waitCertificate(key, 1)
+	gd.waitAttached()
 	off.start()
 	eventually(t, "a certificate of the leaked authority does not renew", func() error {
 		err := off.issuer.RenewNow(t.Context())
@@ -260,17 +260,17 @@ func testRotateLeaked(t *testing.T) {
 func TestRotate_LeakedAtOnce(t *testing.T) { inWorld(t, testRotateLeakedAtOnce) }
 
 func testRotateLeakedAtOnce(t *testing.T) {
-	f := newIssuing(t, time.Minute)
-	members := f.members()
+	f := newIssuingFabric(t, time.Minute)
+	members := f.addMembers()
 	gd := f.join("hq/gd", "gd-a")
 	must(t, errors.Join(identity.RotateCA(f.ca), identity.RetireCA(f.ca, true)))
 	key := keyOf(t, f.ca)
-	f.hq.certified(key, 1)
+	f.hq.waitCertificate(key, 1)
 	for _, s := range members[1:] {
 		must(t, identity.Issue(f.ca, s.Identity.ID(), identity.IssueOptions{OutDir: filepath.Dir(s.file)}))
 	}
 	for _, s := range members {
-		s.issues(key)
+		s.waitAuthority(key)
 		s.voters(len(members))
 	}
 	eventually(t, "the site can't renew its certificate", func() error {

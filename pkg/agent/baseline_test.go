@@ -21,26 +21,26 @@ func TestBaseline_ClosedRepository(t *testing.T) { inWorld(t, testBaselineClosed
 
 func testBaselineClosedRepository(t *testing.T) {
 	direct := embeddedRegistry(t)
-	c, g := newCounting(t, direct), newGate(t, direct)
-	c.put(t, "closed/app", "1", note("closed"))
-	c.put(t, "app/web", "old", note("old"))
-	g.refuses(under("/v2/closed/app/"))
-	m := newMaster(t, g.url, "").start().ready()
+	c, g := newCountingRegistry(t, direct), newGate(t, direct)
+	c.put(t, "closed/app", "1", annotatedIndex("closed"))
+	c.put(t, "app/web", "old", annotatedIndex("old"))
+	g.refuseRequests(pathHasPrefix("/v2/closed/app/"))
+	m := newMaster(t, g.url, "").start().waitReady()
 	if err := m.sweepErr(); sweep.UnreadOf(err) == nil || !strings.Contains(err.Error(), "closed/app") {
 		t.Errorf("the sweep reports %v", err)
 	}
-	c.put(t, "app/web", "new", note("new"))
-	c.put(t, "app/fresh", "1", note("fresh"))
-	m.publishes("app/web:new", "app/fresh:1")
-	m.leaves("app/web:old")
-	c.put(t, "app/web", "old", note("pushed again"))
-	m.publishes("app/web:old")
+	c.put(t, "app/web", "new", annotatedIndex("new"))
+	c.put(t, "app/fresh", "1", annotatedIndex("fresh"))
+	m.waitPublished("app/web:new", "app/fresh:1")
+	m.waitOldImages("app/web:old")
+	c.put(t, "app/web", "old", annotatedIndex("pushed again"))
+	m.waitPublished("app/web:old")
 
-	g.refuses(nil)
-	m.leaves("closed/app:1")
-	c.put(t, "closed/app", "2", note("closed 2"))
-	m.publishes("closed/app:2")
-	m.leaves("closed/app:1")
+	g.refuseRequests(nil)
+	m.waitOldImages("closed/app:1")
+	c.put(t, "closed/app", "2", annotatedIndex("closed 2"))
+	m.waitPublished("closed/app:2")
+	m.waitOldImages("closed/app:1")
 	eventually(t, "a sweep reads all", m.sweepErr)
 }
 
@@ -49,11 +49,11 @@ func TestBaseline_HangingRepository(t *testing.T) { inWorld(t, testBaselineHangi
 
 func testBaselineHangingRepository(t *testing.T) {
 	direct := embeddedRegistry(t)
-	c, g := newCounting(t, direct), newGate(t, direct)
-	c.put(t, "hangs/app", "old", note("old"))
-	c.put(t, "app/web", "old", note("old"))
+	c, g := newCountingRegistry(t, direct), newGate(t, direct)
+	c.put(t, "hangs/app", "old", annotatedIndex("old"))
+	c.put(t, "app/web", "old", annotatedIndex("old"))
 	over := make(chan struct{})
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		if strings.HasPrefix(r.URL.Path, "/v2/hangs/app/tags/") {
 			select {
 			case <-over:
@@ -62,18 +62,18 @@ func testBaselineHangingRepository(t *testing.T) {
 		}
 		return false
 	})
-	m := newMaster(t, g.url, "").start().ready()
-	c.put(t, "app/web", "new", note("new"))
-	m.publishes("app/web:new")
-	m.leaves("app/web:old")
+	m := newMaster(t, g.url, "").start().waitReady()
+	c.put(t, "app/web", "new", annotatedIndex("new"))
+	m.waitPublished("app/web:new")
+	m.waitOldImages("app/web:old")
 	if err := m.sweepErr(); sweep.UnreadOf(err) == nil || !strings.Contains(err.Error(), "hangs/app") {
 		t.Errorf("the sweep reports %v", err)
 	}
 	close(over)
-	m.leaves("app/web:old", "hangs/app:old")
+	m.waitOldImages("app/web:old", "hangs/app:old")
 	until(t, "the baseline is complete", func() bool { return m.history.HasBaseline("hangs/app") })
-	c.put(t, "hangs/app", "new", note("new"))
-	m.publishes("hangs/app:new")
+	c.put(t, "hangs/app", "new", annotatedIndex("new"))
+	m.waitPublished("hangs/app:new")
 }
 
 // TestBaseline_NoCatalog: if the registry does not list its repositories, the agent sweeps those that it
@@ -82,30 +82,30 @@ func TestBaseline_NoCatalog(t *testing.T) { inWorld(t, testBaselineNoCatalog) }
 
 func testBaselineNoCatalog(t *testing.T) {
 	direct := embeddedRegistry(t)
-	c, g := newCounting(t, direct), newGate(t, direct)
-	g.refuses(under("/v2/_catalog"))
-	c.put(t, "app/named", "old", note("old"))
-	c.put(t, "app/other", "old", note("old"))
-	c.put(t, "app/other", "asked", note("asked"))
-	m := newMaster(t, g.url, ", repositories: [app/named, app/later]").start().ready()
-	c.put(t, "app/named", "new", note("new"))
-	c.put(t, "app/later", "1", note("later"))
-	m.publishes("app/named:new", "app/later:1")
+	c, g := newCountingRegistry(t, direct), newGate(t, direct)
+	g.refuseRequests(pathHasPrefix("/v2/_catalog"))
+	c.put(t, "app/named", "old", annotatedIndex("old"))
+	c.put(t, "app/other", "old", annotatedIndex("old"))
+	c.put(t, "app/other", "asked", annotatedIndex("asked"))
+	m := newMaster(t, g.url, ", repositories: [app/named, app/later]").start().waitReady()
+	c.put(t, "app/named", "new", annotatedIndex("new"))
+	c.put(t, "app/later", "1", annotatedIndex("later"))
+	m.waitPublished("app/named:new", "app/later:1")
 	// A repository that is in no setting is known from the first publish on.
 	m.handleEvent(t.Context(), registry.Event{Action: registry.ActionPush, Repository: "app/other", Tag: "asked", Time: time.Now()})
-	m.publishes("app/other:asked")
-	c.put(t, "app/other", "new", note("new"))
-	m.publishes("app/other:new")
-	m.leaves("app/named:old", "app/other:old")
+	m.waitPublished("app/other:asked")
+	c.put(t, "app/other", "new", annotatedIndex("new"))
+	m.waitPublished("app/other:new")
+	m.waitOldImages("app/named:old", "app/other:old")
 	m.stop()
-	c.put(t, "app/other", "newer", note("newer"))
-	m.start().publishes("app/other:newer")
-	m.leaves("app/named:old", "app/other:old")
+	c.put(t, "app/other", "newer", annotatedIndex("newer"))
+	m.start().waitPublished("app/other:newer")
+	m.waitOldImages("app/named:old", "app/other:old")
 
-	g.refuses(nil)
+	g.refuseRequests(nil)
 	until(t, "the repositories are listed", m.history.ReposListed)
-	c.put(t, "app/unheard", "1", note("unheard"))
-	m.publishes("app/unheard:1")
+	c.put(t, "app/unheard", "1", annotatedIndex("unheard"))
+	m.waitPublished("app/unheard:1")
 }
 
 // TestBaseline_PushDuringTheFirstSweep: what is pushed while the first sweep reads what old tags show is a
@@ -116,12 +116,12 @@ func TestBaseline_PushDuringTheFirstSweep(t *testing.T) {
 
 func testBaselinePushDuringTheFirstSweep(t *testing.T) {
 	direct := embeddedRegistry(t)
-	c, g := newCounting(t, direct), newGate(t, direct)
+	c, g := newCountingRegistry(t, direct), newGate(t, direct)
 	for i := range 5 {
-		c.put(t, "app/web", fmt.Sprint("old", i), note(fmt.Sprint(i)))
+		c.put(t, "app/web", fmt.Sprint("old", i), annotatedIndex(fmt.Sprint(i)))
 	}
 	open := make(chan struct{})
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		if strings.HasPrefix(r.URL.Path, "/v2/app/web/manifests/old") {
 			<-open // a slow registry
 		}
@@ -134,10 +134,10 @@ func testBaselinePushDuringTheFirstSweep(t *testing.T) {
 		}
 		return nil
 	})
-	c.put(t, "app/web", "new", note("new"))
-	m.publishes("app/web:new")
+	c.put(t, "app/web", "new", annotatedIndex("new"))
+	m.waitPublished("app/web:new")
 	close(open)
-	m.leaves("app/web:old0", "app/web:old1", "app/web:old2", "app/web:old3", "app/web:old4")
+	m.waitOldImages("app/web:old0", "app/web:old1", "app/web:old2", "app/web:old3", "app/web:old4")
 }
 
 // TestBaseline_Restart: a restarted agent completes the baseline that it had begun. A push that was
@@ -146,21 +146,21 @@ func TestBaseline_Restart(t *testing.T) { inWorld(t, testBaselineRestart) }
 
 func testBaselineRestart(t *testing.T) {
 	direct := embeddedRegistry(t)
-	c, g := newCounting(t, direct), newGate(t, direct)
-	c.put(t, "app/done", "old", note("old"))
-	c.put(t, "app/late", "old", note("old"))
-	c.put(t, "app/late", "told", note("told"))
-	g.refuses(under("/v2/app/late/"))
-	m := newMaster(t, g.url, "").start().ready()
-	m.leaves("app/done:old")
+	c, g := newCountingRegistry(t, direct), newGate(t, direct)
+	c.put(t, "app/done", "old", annotatedIndex("old"))
+	c.put(t, "app/late", "old", annotatedIndex("old"))
+	c.put(t, "app/late", "told", annotatedIndex("told"))
+	g.refuseRequests(pathHasPrefix("/v2/app/late/"))
+	m := newMaster(t, g.url, "").start().waitReady()
+	m.waitOldImages("app/done:old")
 	m.handleEvent(t.Context(), registry.Event{Action: registry.ActionPush, Repository: "app/late", Tag: "told", Time: time.Now()})
 	m.handleEvent(t.Context(), registry.Event{Action: registry.ActionPush, Repository: "app/done", Tag: "old", Time: time.Now()})
 	m.stop()
-	c.put(t, "app/done", "new", note("new"))
-	c.put(t, "app/fresh", "1", note("fresh"))
-	g.refuses(nil)
-	m.start().publishes("app/done:new", "app/done:old", "app/late:told", "app/fresh:1")
-	m.leaves("app/late:old")
+	c.put(t, "app/done", "new", annotatedIndex("new"))
+	c.put(t, "app/fresh", "1", annotatedIndex("fresh"))
+	g.refuseRequests(nil)
+	m.start().waitPublished("app/done:new", "app/done:old", "app/late:told", "app/fresh:1")
+	m.waitOldImages("app/late:old")
 }
 
 // TestBaseline_Restored: what a registry has after it was restored from a backup is not a push. What is
@@ -169,21 +169,21 @@ func TestBaseline_Restored(t *testing.T) { inWorld(t, testBaselineRestored) }
 
 func testBaselineRestored(t *testing.T) {
 	direct := embeddedRegistry(t)
-	c, g := newCounting(t, direct), newGate(t, direct)
-	c.put(t, "closed/app", "1", note("closed"))
-	c.put(t, "app/web", "old", note("old"))
-	m := newMaster(t, g.url, "").start().ready()
-	m.leaves("closed/app:1", "app/web:old")
-	c.put(t, "app/web", "1", note("1"))
-	m.publishes("app/web:1")
-	m.hasMarker()
+	c, g := newCountingRegistry(t, direct), newGate(t, direct)
+	c.put(t, "closed/app", "1", annotatedIndex("closed"))
+	c.put(t, "app/web", "old", annotatedIndex("old"))
+	m := newMaster(t, g.url, "").start().waitReady()
+	m.waitOldImages("closed/app:1", "app/web:old")
+	c.put(t, "app/web", "1", annotatedIndex("1"))
+	m.waitPublished("app/web:1")
+	m.waitMarker()
 	// The registry comes back without its marker, with a tag that was gone, and with an old one that shows
 	// something else.
-	g.refuses(under("/v2/closed/app/"))
-	c.put(t, "app/web", "deleted", note("deleted"))
+	g.refuseRequests(pathHasPrefix("/v2/closed/app/"))
+	c.put(t, "app/web", "deleted", annotatedIndex("deleted"))
 	m.stop()
-	c.put(t, "app/web", "old", note("older"))
-	c.put(t, "app/web", "gone", note("gone"))
+	c.put(t, "app/web", "old", annotatedIndex("older"))
+	c.put(t, "app/web", "gone", annotatedIndex("gone"))
 	deleteMarker(t, direct)
 	m.start()
 	eventually(t, "the loss is noticed", func() error {
@@ -192,17 +192,17 @@ func testBaselineRestored(t *testing.T) {
 		}
 		return nil
 	})
-	c.put(t, "app/web", "2", note("2"))
-	m.publishes("app/web:2")
+	c.put(t, "app/web", "2", annotatedIndex("2"))
+	m.waitPublished("app/web:2")
 	if m.published("app/web:gone") || m.published("app/web:old") {
 		t.Error("what a restored registry shows was published")
 	}
-	c.put(t, "app/web", "old", note("pushed again"))
-	m.publishes("app/web:old")
-	g.refuses(nil)
+	c.put(t, "app/web", "old", annotatedIndex("pushed again"))
+	m.waitPublished("app/web:old")
+	g.refuseRequests(nil)
 	eventually(t, "a sweep reads all", m.sweepErr)
-	c.put(t, "closed/app", "2", note("closed 2"))
-	m.publishes("closed/app:2")
+	c.put(t, "closed/app", "2", annotatedIndex("closed 2"))
+	m.waitPublished("closed/app:2")
 	if m.published("closed/app:1") {
 		t.Error("closed/app:1 was there before, and is published")
 	}
@@ -213,17 +213,17 @@ func testBaselineRestored(t *testing.T) {
 func TestBaseline_Wiped(t *testing.T) { inWorld(t, testBaselineWiped) }
 
 func testBaselineWiped(t *testing.T) {
-	before, after := newCounting(t, embeddedRegistry(t)), newCounting(t, embeddedRegistry(t))
+	before, after := newCountingRegistry(t, embeddedRegistry(t)), newCountingRegistry(t, embeddedRegistry(t))
 	s := newSwitchable(t, before)
-	before.put(t, "app/lone", "old", note("old"))
-	m := newMaster(t, s.url, "").start().ready()
-	m.leaves("app/lone:old")
-	m.hasMarker()
+	before.put(t, "app/lone", "old", annotatedIndex("old"))
+	m := newMaster(t, s.url, "").start().waitReady()
+	m.waitOldImages("app/lone:old")
+	m.waitMarker()
 	s.use(t, after)
 	until(t, "the loss is noticed", func() bool { return m.history.DistrustNow().Losses == 1 && m.history.ReposListed() })
-	m.leaves()
-	after.put(t, "app/lone", "old", note("old"))
-	m.publishes("app/lone:old")
+	m.waitOldImages()
+	after.put(t, "app/lone", "old", annotatedIndex("old"))
+	m.waitPublished("app/lone:old")
 }
 
 func deleteMarker(t *testing.T, direct string) {
@@ -239,9 +239,9 @@ func TestBaseline_EarlierVersion(t *testing.T) {
 	for _, finished := range []bool{true, false} {
 		subtestInWorld(t, fmt.Sprint(finished), func(t *testing.T) {
 			direct := embeddedRegistry(t)
-			c := newCounting(t, direct)
-			digest := c.put(t, "app/web", "old", note("old"))
-			c.put(t, "app/web", "new", note("new"))
+			c := newCountingRegistry(t, direct)
+			digest := c.put(t, "app/web", "old", annotatedIndex("old"))
+			c.put(t, "app/web", "new", annotatedIndex("new"))
 			m := newMaster(t, direct, "")
 			s, err := store.Open(store.Config{Dir: filepath.Join(m.cfg.DataDir, "store")})
 			must(t, err)
@@ -250,15 +250,15 @@ func TestBaseline_EarlierVersion(t *testing.T) {
 				err = errors.Join(err, s.PutValue(history.BaselineKey, []byte(time.Now().UTC().Format(time.RFC3339))))
 			}
 			must(t, errors.Join(err, s.Close()))
-			m.start().ready()
+			m.start().waitReady()
 			if finished {
-				m.publishes("app/web:new")
-				m.leaves("app/web:old")
+				m.waitPublished("app/web:new")
+				m.waitOldImages("app/web:old")
 				return
 			}
-			m.leaves("app/web:old", "app/web:new")
-			c.put(t, "app/web", "newer", note("newer"))
-			m.publishes("app/web:newer")
+			m.waitOldImages("app/web:old", "app/web:new")
+			c.put(t, "app/web", "newer", annotatedIndex("newer"))
+			m.waitPublished("app/web:newer")
 		})
 	}
 }
@@ -269,17 +269,17 @@ func TestBaseline_DeletedAndPushedAgain(t *testing.T) { inWorld(t, testBaselineD
 
 func testBaselineDeletedAndPushedAgain(t *testing.T) {
 	direct := embeddedRegistry(t)
-	c := newCounting(t, direct)
-	c.put(t, "app/web", "old", note("old"))
-	c.put(t, "app/web", "stays", note("stays"))
-	m := newMaster(t, direct, "").start().ready()
-	m.leaves("app/web:old", "app/web:stays")
+	c := newCountingRegistry(t, direct)
+	c.put(t, "app/web", "old", annotatedIndex("old"))
+	c.put(t, "app/web", "stays", annotatedIndex("stays"))
+	m := newMaster(t, direct, "").start().waitReady()
+	m.waitOldImages("app/web:old", "app/web:stays")
 	client := registryClient(t, registry.Config{Type: registry.TypeOCI, URL: direct})
 	must(t, client.DeleteTag(t.Context(), "app/web", "old"))
-	m.leaves("app/web:stays")
-	c.put(t, "app/web", "old", note("old"))
-	m.publishes("app/web:old")
-	m.leaves("app/web:stays")
+	m.waitOldImages("app/web:stays")
+	c.put(t, "app/web", "old", annotatedIndex("old"))
+	m.waitPublished("app/web:old")
+	m.waitOldImages("app/web:stays")
 }
 
 // TestBaseline_AwayWithoutAMarker: if the registry can't have a marker, old images that disappear for a
@@ -288,19 +288,19 @@ func TestBaseline_AwayWithoutAMarker(t *testing.T) { inWorld(t, testBaselineAway
 
 func testBaselineAwayWithoutAMarker(t *testing.T) {
 	direct := embeddedRegistry(t)
-	c, g := newCounting(t, direct), newGate(t, direct)
-	c.put(t, "app/web", "old", note("old"))
-	c.put(t, "app/web", "stays", note("stays"))
-	g.refuses(func(r *http.Request) bool { return r.Method == http.MethodPut || r.Method == http.MethodPost })
-	m := newMaster(t, g.url, "").start().ready()
-	m.leaves("app/web:old", "app/web:stays")
+	c, g := newCountingRegistry(t, direct), newGate(t, direct)
+	c.put(t, "app/web", "old", annotatedIndex("old"))
+	c.put(t, "app/web", "stays", annotatedIndex("stays"))
+	g.refuseRequests(func(r *http.Request) bool { return r.Method == http.MethodPut || r.Method == http.MethodPost })
+	m := newMaster(t, g.url, "").start().waitReady()
+	m.waitOldImages("app/web:old", "app/web:stays")
 	client := registryClient(t, registry.Config{Type: registry.TypeOCI, URL: direct})
 	must(t, client.DeleteTag(t.Context(), "app/web", "old"))
-	m.leaves("app/web:stays")
-	c.put(t, "app/web", "old", note("old"))
-	m.leaves("app/web:old", "app/web:stays")
-	c.put(t, "app/web", "old", note("pushed again"))
-	m.publishes("app/web:old")
+	m.waitOldImages("app/web:stays")
+	c.put(t, "app/web", "old", annotatedIndex("old"))
+	m.waitOldImages("app/web:old", "app/web:stays")
+	c.put(t, "app/web", "old", annotatedIndex("pushed again"))
+	m.waitPublished("app/web:old")
 }
 
 // unread reports whether the digest of some old tag is still unknown.
@@ -319,11 +319,11 @@ func TestBaseline_CostsOneListMore(t *testing.T) { inWorld(t, testBaselineCostsO
 
 func testBaselineCostsOneListMore(t *testing.T) {
 	const refs, tagsPer = 40, 20
-	c := newCounting(t, embeddedRegistry(t))
+	c := newCountingRegistry(t, embeddedRegistry(t))
 	c.fill(t, refs, tagsPer)
 	m := newMaster(t, c.url, "")
 	m.cfg.Sweep.Interval = 24 * time.Hour
-	m.start().ready()
+	m.start().waitReady()
 	until(t, "what the tags show is known", func() bool {
 		return m.queue.Idle() && m.history.Existing.Images.Load() == refs && !unread(storedStates(t, m.Agent))
 	})
@@ -332,5 +332,5 @@ func testBaselineCostsOneListMore(t *testing.T) {
 		t.Errorf("a first sweep of %d refs asked for %d lists and %d tags, and read %d manifests", refs, lists, tags, read)
 	}
 	c.sweep(t, m.Agent, false) // finds which blobs can be mounted
-	c.unchanged(t, m.Agent, refs, refs/tagsPer, 0)
+	c.requireCheapSweep(t, m.Agent, refs, refs/tagsPer, 0)
 }

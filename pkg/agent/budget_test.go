@@ -49,7 +49,7 @@ func TestBudget_Week_Long(t *testing.T) {
 			{days: Mon-Fri, from: "08:00", to: "19:00", rate: 1Mbps}, {days: Sat-Sun, from: "08:00", to: "19:00", rate: 0}]}`,
 			sites["gd-a"], sites["gd-b"])
 		hq.push("app/model:1", image(8*mib, 13))
-		hq.where("app/model:1", "gd-a", inState("delivering"))
+		hq.waitRefStatus("app/model:1", "gd-a", inState("delivering"))
 
 		for day, rate := range []float64{1e6, 1e6, 0, 0, 1e6, 1e6, 1e6} {
 			morning := time.Date(2000, 3, 23+day, 7, 0, 0, 0, time.UTC)
@@ -87,7 +87,7 @@ func TestBudget_Week_Long(t *testing.T) {
 
 // changeCarrier makes the other member of hq/gd its carrier. The link keeps its rate, and only that member uses it.
 func changeCarrier(t *testing.T, sites map[string]*site, way *world.Way, rate float64) {
-	tree, err := ask[view.Tree](sites["gd-a"], "tree")
+	tree, err := getDocument[view.Tree](sites["gd-a"], "tree")
 	must(t, err)
 	next := sites[map[string]string{"gd-a": "gd-b", "gd-b": "gd-a"}[tree.Groups[0].Carrier]]
 	own := sites["hq"].linkTo(next).Forward
@@ -143,15 +143,15 @@ func TestBudget_UrgentAfterStop(t *testing.T) {
 			hq.push(fmt.Sprintf("app/web:%d", i), image(100, 1))
 		}
 		fix := hq.push("app/web:fix", image(100, 1))
-		_, err := hq.publishes(&adminv1.PublishRequest{Ref: "app/web:fix", Urgent: true})
+		_, err := hq.publish(&adminv1.PublishRequest{Ref: "app/web:fix", Urgent: true})
 		must(t, err)
 		time.Sleep(70 * time.Second)
 		hq.applyBudget("{groups: [hq/gd], urgentExceeds: true, link: [{rate: 0}]}", gd)
 		time.Sleep(time.Second)
-		if sz.gone("app/web:fix") == nil {
+		if sz.checkGone("app/web:fix") == nil {
 			t.Error("the city lacks the fix")
 		}
-		sz.shows("app/web:fix", fix)
+		sz.waitServes("app/web:fix", fix)
 	})
 }
 
@@ -162,18 +162,18 @@ func TestBudget_Stop(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "labels: {link: metered}\n"},
 			spec{name: "sz", group: "hq/gd/sz"})
 		hq, gd, sz, ctx := sites["hq"], sites["gd"], sites["sz"], t.Context()
-		hq.treeSays("sz", "synced")
+		hq.waitSiteState("sz", "synced")
 		hq.applyBudget(`{selector: {matchLabels: {link: metered}}, timezone: Asia/Shanghai, urgentExceeds: true,
 			link: [{from: "08:00", to: "19:00", rate: 0}]}`, gd, sz) // it is 08:00 there
 		digest := hq.push("dev/app:1", image(mib/4, 1))
-		hq.where("dev/app:1", "sz", inState("waiting"))
+		hq.waitRefStatus("dev/app:1", "sz", inState("waiting"))
 		const waits = "budget offices stops the link to hq/gd, so content waits for 19:00 Asia/Shanghai"
 		for _, at := range []*site{hq, sz} { // the city knows neither the labels nor the overrides of its province
 			eventually(t, "why and where name the budget at "+at.name, func() error {
 				why, err := at.admin.Why(ctx, &adminv1.WhyRequest{Ref: "dev/app:1", Site: "sz"})
 				where, werr := receiveAll[adminv1.WhereResponse](at.admin.Where(ctx, &adminv1.WhereRequest{Ref: "dev/app:1"}))
-				return errors.Join(err, werr, says(why.GetCause(), "budget"), says(why.GetAnswer(), waits),
-					says(why.GetMend(), "budget override hq/gd "), says(fmt.Sprint(where), waits))
+				return errors.Join(err, werr, checkContains(why.GetCause(), "budget"), checkContains(why.GetAnswer(), waits),
+					checkContains(why.GetMend(), "budget override hq/gd "), checkContains(fmt.Sprint(where), waits))
 			})
 		}
 
@@ -191,7 +191,7 @@ func TestBudget_Stop(t *testing.T) {
 		started, err := hq.admin.StartRollout(ctx, promote)
 		must(t, err)
 		rollout := func() view.Rollout {
-			doc, err := ask[view.Rollout](hq, "rollouts/"+started.GetRollout().GetId())
+			doc, err := getDocument[view.Rollout](hq, "rollouts/"+started.GetRollout().GetId())
 			must(t, err)
 			return doc
 		}
@@ -199,10 +199,10 @@ func TestBudget_Stop(t *testing.T) {
 		if r := rollout(); r.Phase == "paused" || !strings.Contains(fmt.Sprint(r.Waves), waits) {
 			t.Errorf("after its deadline, the rollout is %+v", r)
 		}
-		tree, err := ask[view.Tree](hq, "tree")
+		tree, err := getDocument[view.Tree](hq, "tree")
 		must(t, err)
 		for _, g := range tree.Groups[1:] {
-			if hours := g.EtaSeconds / 3600; g.State != "syncing" || hours < 10.9 || hours > 11 || says(g.Reason, waits) != nil {
+			if hours := g.EtaSeconds / 3600; g.State != "syncing" || hours < 10.9 || hours > 11 || checkContains(g.Reason, waits) != nil {
 				t.Errorf("tree says %+v", g)
 			}
 		}
@@ -216,22 +216,22 @@ func TestBudget_Stop(t *testing.T) {
 			Override: &catalogv1.RateOverride{Rate: budget.Unlimited, Until: timestamppb.New(time.Now().Add(20 * time.Second))}})
 		must(t, err)
 		link.Heal()
-		sz.shows("prod/app:1", digest)
-		eventually(t, "the rollout succeeds", func() error { return says(rollout().Phase, "succeeded") })
+		sz.waitServes("prod/app:1", digest)
+		eventually(t, "the rollout succeeds", func() error { return checkContains(rollout().Phase, "succeeded") })
 
 		time.Sleep(20 * time.Second)
 		digest = hq.push("dev/app:2", image(mib/4, 1))
 		time.Sleep(5 * time.Second)
-		must(t, gd.gone("dev/app:2")) // the override has ended
+		must(t, gd.checkGone("dev/app:2")) // the override has ended
 
 		_, err = hq.admin.SteerRollout(ctx, &adminv1.SteerRolloutRequest{Id: started.GetRollout().GetId(), Verb: "rollback",
 			Reason: "it leaks"})
 		must(t, err)
-		eventually(t, "a rollback passes", func() error { return sz.gone("prod/app:1") })
+		eventually(t, "a rollback passes", func() error { return sz.checkGone("prod/app:1") })
 		answers, err := hq.admin.Publish(ctx, &adminv1.PublishRequest{Ref: "dev/app:2", Urgent: true})
 		must(t, err)
 		_, err = answers.Recv()
 		must(t, err)
-		sz.shows("dev/app:2", digest)
+		sz.waitServes("dev/app:2", digest)
 	})
 }

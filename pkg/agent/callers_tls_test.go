@@ -37,16 +37,16 @@ func TestCallers_OnlySitesAttach(t *testing.T) { inWorld(t, testCallersOnlySites
 func testCallersOnlySitesAttach(t *testing.T) {
 	s := runSecured(t)
 	const city = "hq/gd/sz"
-	if r, err := attach(t, s.as(identity.ID{Group: city, Site: "sz-a"}), city, "sz-a"); r.GetWelcome() == nil {
+	if r, err := attach(t, s.clientAs(identity.ID{Group: city, Site: "sz-a"}), city, "sz-a"); r.GetWelcome() == nil {
 		t.Errorf("a site of the group: %v, %v", r, err)
 	}
 	for _, site := range []string{"", "bob", "sz-a"} {
-		r, err := attach(t, s.as(identity.ID{Group: city, User: "bob"}), city, site)
+		r, err := attach(t, s.clientAs(identity.ID{Group: city, User: "bob"}), city, site)
 		if c := status.Code(err); c != codes.PermissionDenied && c != codes.InvalidArgument {
 			t.Errorf("a user as site %q: %v, %v", site, r, err)
 		}
 	}
-	tunnel, err := s.as(identity.ID{Group: city, User: "bob"}).Tunnel(t.Context())
+	tunnel, err := s.clientAs(identity.ID{Group: city, User: "bob"}).Tunnel(t.Context())
 	must(t, err)
 	if err := tunnel.Send(&treev1.TunnelRequest{Kind: &treev1.TunnelRequest_Hello{
 		Hello: &treev1.TunnelHello{Group: city}}}); err != nil && !errors.Is(err, io.EOF) {
@@ -74,7 +74,7 @@ func testCallersIdentify(t *testing.T) {
 		{identity.ID{Group: "hq/gd", User: "bob"}, false, false},
 		{identity.ID{User: "alice"}, false, false},
 	} {
-		r, err := s.as(c.id).Identify(t.Context(), &treev1.IdentifyRequest{})
+		r, err := s.clientAs(c.id).Identify(t.Context(), &treev1.IdentifyRequest{})
 		if parent := r.GetRoot() != "" && r.GetGroup() == "hq/gd"; parent != c.parent {
 			t.Errorf("%s: it gets a parent: %v, want %v (%v)", c.id, parent, c.parent, err)
 		}
@@ -93,7 +93,7 @@ func testCallersOnlyMembersFollow(t *testing.T) {
 	for _, id := range []identity.ID{{Group: "hq/gd", Site: "gd-x"}, {Group: "hq/gd", User: "gd-a"},
 		{Group: "hq/gd/sz", Site: "gd-a"}} {
 		for _, site := range []string{"gd-a", "gd-x", ""} {
-			c := s.as(id)
+			c := s.clientAs(id)
 			stream, err := c.Follow(t.Context())
 			must(t, err)
 			if err := stream.Send(&treev1.FollowRequest{Member: &catalogv1.Member{Site: site}}); err != nil &&

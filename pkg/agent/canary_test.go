@@ -17,18 +17,18 @@ func TestCanary_Returns(t *testing.T) {
 				c := startTwoCities(t)
 				gated := strings.Replace(canaryWave, "}", ", gates: {before: [{approval: {}}]}}", 1)
 				p := c.hq.promote("prod/web:2", "live", gated, lastWave)
-				p.group("hq/sz", "staged")
+				p.waitGroupPhase("hq/sz", "staged")
 				bringBack := c.loseCanary(how)
 				p.steer("approve")
-				p.statusAsks("no group has tested the release: hq/sz is", "fanoutctl rollout skip "+p.id+" hq/sz")
+				p.waitDecisions("no group has tested the release: hq/sz is", "fanoutctl rollout skip "+p.id+" hq/sz")
 				time.Sleep(2 * time.Minute)
-				c.hn.shows(liveRef, c.old)
+				c.hn.waitServes(liveRef, c.old)
 
 				bringBack()
-				p.in("succeeded", 2)
-				p.statusAsks()
-				c.sz.shows(liveRef, c.release)
-				c.hn.shows(liveRef, c.release)
+				p.waitPhase("succeeded", 2)
+				p.waitDecisions()
+				c.sz.waitServes(liveRef, c.release)
+				c.hn.waitServes(liveRef, c.release)
 			})
 		})
 	}
@@ -40,20 +40,20 @@ func TestCanary_Skipped(t *testing.T) { inWorld(t, testCanarySkipped) }
 func testCanarySkipped(t *testing.T) {
 	c := startTwoCities(t)
 	c.loseCanary("offline")
-	c.hq.promote("prod/web:2", "planned", "{name: canary, groups: [hq/sz], onOffline: skip}", lastWave).in("succeeded", 2)
-	c.hq.promote("prod/web:2", "alone", canaryWave).in("succeeded", 1)
+	c.hq.promote("prod/web:2", "planned", "{name: canary, groups: [hq/sz], onOffline: skip}", lastWave).waitPhase("succeeded", 2)
+	c.hq.promote("prod/web:2", "alone", canaryWave).waitPhase("succeeded", 1)
 
 	p := c.hq.promote("prod/web:2", "live", canaryWave, lastWave)
-	p.statusAsks("hq/sz is offline")
+	p.waitDecisions("hq/sz is offline")
 	p.skip("hq/sz")
-	p.in("succeeded", 2)
-	c.hn.shows(liveRef, c.release)
+	p.waitPhase("succeeded", 2)
+	c.hn.waitServes(liveRef, c.release)
 
 	p = c.hq.promote("prod/web:2", "undone", canaryWave, lastWave)
-	p.statusAsks("hq/sz is offline")
+	p.waitDecisions("hq/sz is offline")
 	p.steer("rollback")
-	p.in("rolled-back", 0)
-	p.statusAsks()
+	p.waitPhase("rolled-back", 0)
+	p.waitDecisions()
 }
 
 // TestCanary_Forgotten: a closed site is skipped, unless the release would then reach everybody untested.
@@ -65,16 +65,16 @@ func testCanaryForgotten(t *testing.T) {
 	alone := c.hq.promote("prod/web:2", "live", canaryWave, lastWave)
 	oneOfTwo := c.hq.promote("prod/web:2", "other",
 		"{name: canary, groups: [hq/sz, hq/hn], gates: {before: [{approval: {}}]}}", lastWave)
-	alone.statusAsks("hq/sz is offline")
+	alone.waitDecisions("hq/sz is offline")
 
 	_, err := c.hq.admin.ForgetGroup(t.Context(), &adminv1.ForgetGroupRequest{Group: "hq/sz"})
 	must(t, err)
-	oneOfTwo.group("hq/sz", "skipped")
+	oneOfTwo.waitGroupPhase("hq/sz", "skipped")
 	time.Sleep(2 * time.Minute)
-	c.hn.shows(liveRef, c.old)
-	alone.statusAsks("no group has tested the release", "fanoutctl rollout skip "+alone.id+" hq/sz")
+	c.hn.waitServes(liveRef, c.old)
+	alone.waitDecisions("no group has tested the release", "fanoutctl rollout skip "+alone.id+" hq/sz")
 	alone.skip("hq/sz")
-	c.hn.shows(liveRef, c.release)
+	c.hn.waitServes(liveRef, c.release)
 }
 
 // TestCanary_Unsubscribed: no wave waits for a group that does not want the images. The next wave is the canary.
@@ -86,9 +86,9 @@ func testCanaryUnsubscribed(t *testing.T) {
 	time.Sleep(time.Minute)
 	bringBack := c.loseCanary("offline")
 	p := c.hq.promote("prod/web:2", "live", "{name: first, groups: [hq/hn]}", canaryWave, lastWave)
-	p.statusAsks("hq/sz is offline")
+	p.waitDecisions("hq/sz is offline")
 	bringBack()
-	p.in("succeeded", 3)
+	p.waitPhase("succeeded", 3)
 }
 
 // TestCanary_TestedEarlier: a canary that has the release from an earlier rollout may be away. It does not count if
@@ -97,18 +97,18 @@ func TestCanary_TestedEarlier(t *testing.T) { inWorld(t, testCanaryTestedEarlier
 
 func testCanaryTestedEarlier(t *testing.T) {
 	c := startTwoCities(t)
-	c.hq.promote("prod/web:2", "live", canaryWave).in("succeeded", 1)
+	c.hq.promote("prod/web:2", "live", canaryWave).waitPhase("succeeded", 1)
 	undone := c.hq.promote("prod/web:2", "undone", canaryWave)
-	undone.in("succeeded", 1)
+	undone.waitPhase("succeeded", 1)
 	undone.steer("rollback")
-	undone.in("rolled-back", 1)
+	undone.waitPhase("rolled-back", 1)
 	c.loseCanary("offline")
-	c.hq.promote("prod/web:2", "missed", canaryWave).in("succeeded", 1)
+	c.hq.promote("prod/web:2", "missed", canaryWave).waitPhase("succeeded", 1)
 
-	c.hq.promote("prod/web:2", "undone", canaryWave, lastWave).statusAsks("hq/sz is offline")
-	c.hq.promote("prod/web:2", "missed", canaryWave, lastWave).statusAsks("hq/sz is offline")
-	c.hq.promote("prod/web:2", "live", canaryWave, lastWave).in("succeeded", 2)
-	c.hn.shows(liveRef, c.release)
+	c.hq.promote("prod/web:2", "undone", canaryWave, lastWave).waitDecisions("hq/sz is offline")
+	c.hq.promote("prod/web:2", "missed", canaryWave, lastWave).waitDecisions("hq/sz is offline")
+	c.hq.promote("prod/web:2", "live", canaryWave, lastWave).waitPhase("succeeded", 2)
+	c.hn.waitServes(liveRef, c.release)
 }
 
 // TestCanary_MemberDown: a group that has lost one of three members still tests a release.
@@ -119,10 +119,10 @@ func testCanaryMemberDown(t *testing.T) {
 		spec{name: "sz-a", group: "hq/sz"}, spec{name: "sz-b", group: "hq/sz"}, spec{name: "sz-c", group: "hq/sz"})
 	hq := sites["hq-a"]
 	digest := hq.push("prod/web:2", image(1<<10, 2))
-	hq.quiet("prod/web:2", digest)
+	hq.waitDeliveredEverywhere("prod/web:2", digest)
 	sites["sz-c"].stop()
 	time.Sleep(time.Minute)
-	r := hq.promote("prod/web:2", "live", canaryWave, lastWave).in("succeeded", 2)
+	r := hq.promote("prod/web:2", "live", canaryWave, lastWave).waitPhase("succeeded", 2)
 	if len(r.GetGroups()[0].GetReceipts()) == 0 {
 		t.Errorf("no site of the canary has the release: %v", r.GetGroups())
 	}
@@ -139,24 +139,24 @@ func TestRollback_LeftBehind(t *testing.T) {
 				c := startTwoCities(t)
 				want := map[string]string{"": c.old, "2": c.release, "3": c.hq.push("prod/web:3", image(1<<10, 3))}
 				p := c.hq.promote("prod/web:2", "live", lastWave)
-				p.in("succeeded", 1)
+				p.waitPhase("succeeded", 1)
 				bringBack := c.loseCanary(x.how)
 				p.steer("rollback")
 				if x.how == "silent" {
 					p.skip("hq/sz")
 				}
-				p.in("rolled-back", 1)
-				p.statusAsks("[hq/sz] may still serve prod/web:live (2), which was rolled back")
+				p.waitPhase("rolled-back", 1)
+				p.waitDecisions("[hq/sz] may still serve prod/web:live (2), which was rolled back")
 				if x.later != "" {
-					c.hq.promote("prod/web:"+x.later, "live", lastWave).in("succeeded", 1)
+					c.hq.promote("prod/web:"+x.later, "live", lastWave).waitPhase("succeeded", 1)
 				}
 				if x.later != "2" { // the same image again is no longer a bad one
 					time.Sleep(time.Minute)
-					p.statusAsks("[hq/sz] may still serve")
+					p.waitDecisions("[hq/sz] may still serve")
 				}
 				bringBack()
-				p.statusAsks()
-				c.sz.shows(liveRef, want[x.later])
+				p.waitDecisions()
+				c.sz.waitServes(liveRef, want[x.later])
 			})
 		})
 	}
@@ -170,15 +170,15 @@ func TestLabels_NotReceivedYet(t *testing.T) {
 			inWorld(t, func(t *testing.T) {
 				c := startTwoCities(t)
 				c.setRings("canary")
-				c.hq.describes("hq/sz", "ring=canary")
+				c.hq.waitDescription("hq/sz", "ring=canary")
 				bringBack := c.loseCanary(x.how)
 				c.setRings(x.ring)
-				c.promoteByRings().in("soaking", 0)
+				c.promoteByRings().waitPhase("soaking", 0)
 				time.Sleep(10 * time.Second)
 				bringBack()
-				c.hq.treeSays("sz-a", "synced")
+				c.hq.waitSiteState("sz-a", "synced")
 				time.Sleep(time.Minute)
-				c.sz.shows(liveRef, c.old)
+				c.sz.waitServes(liveRef, c.old)
 			})
 		})
 	}
@@ -191,13 +191,13 @@ func testLabelsChangeDuringRollout(t *testing.T) {
 	c := startTwoCities(t)
 	c.setRings("main")
 	p := c.promoteByRings()
-	p.in("soaking", 0)
+	p.waitPhase("soaking", 0)
 	command := "fanoutctl rollout skip " + p.id + " hq/sz"
-	must(t, says(c.setRings("hold"), "the labels of hq/sz change during rollout "+p.id, command))
+	must(t, checkContains(c.setRings("hold"), "the labels of hq/sz change during rollout "+p.id, command))
 	if got := c.setRings("main"); strings.Contains(got, p.id) {
 		t.Errorf("the labels fit the rollout again, but apply says %s", got)
 	}
-	must(t, says(c.hq.applyGroups(false), command))
+	must(t, checkContains(c.hq.applyGroups(false), command))
 
 	c.setRings("main")
 	p.steer("abort")

@@ -18,15 +18,15 @@ func testCleanupSharedLayerReturns(t *testing.T) {
 	hq, base := all["hq-a"], []byte("base")
 	old := hq.push("app/web:1", registrytest.NewImage(1, base))
 	current := hq.push("app/web:2", registrytest.NewImage(2, base))
-	hq.quiet("app/web:1", old)
-	hq.quiet("app/web:2", current)
-	all["gd-a"].shows("app/web:2", current)
+	hq.waitDeliveredEverywhere("app/web:1", old)
+	hq.waitDeliveredEverywhere("app/web:2", current)
+	all["gd-a"].waitServes("app/web:2", current)
 
 	must(t, hq.registry.DeleteBlob(t.Context(), repo, registry.DigestOf(base)))
 	must(t, hq.registry.DeleteManifest(t.Context(), repo, old))
 	time.Sleep(time.Minute)
-	hq.shows("app/web:2", current)
-	must(t, hq.gone("app/web:1"))
+	hq.waitServes("app/web:2", current)
+	must(t, hq.checkGone("app/web:1"))
 }
 
 // A tool deletes a tag by pushing a placeholder to it, and deleting that. The sites keep their image.
@@ -40,17 +40,17 @@ func testCleanupPlaceholder(t *testing.T) {
 	for i, layers := range []string{"", emptyLayer} {
 		ref := fmt.Sprint("app/web:", i)
 		digest := hq.push(ref, emptyImage(`{"team":"shop"}`, layers)) // only the labels make a placeholder
-		gd.shows(ref, digest)
+		gd.waitServes(ref, digest)
 
 		placeholder := hq.push(ref, emptyImage(fmt.Sprintf(`{"delete-tag":"%d","delete-date":"today"}`, i), layers))
 		time.Sleep(time.Minute)
-		gd.shows(ref, digest)
-		hq.treeSays("hq-a", "degraded", "placeholder")
+		gd.waitServes(ref, digest)
+		hq.waitSiteState("hq-a", "degraded", "placeholder")
 
 		must(t, hq.registry.DeleteManifest(t.Context(), "app/web", placeholder))
-		hq.where(ref, "hq-a", inState("expired"))
-		hq.treeSays("hq-a", "synced")
-		gd.shows(ref, digest)
+		hq.waitRefStatus(ref, "hq-a", inState("expired"))
+		hq.waitSiteState("hq-a", "synced")
+		gd.waitServes(ref, digest)
 	}
 }
 

@@ -20,29 +20,29 @@ func TestClock_WrongAtAnyTier(t *testing.T) {
 			subtestInWorld(t, fmt.Sprint(at, wrong), func(t *testing.T) {
 				f := startRenewing(t, "hq/hq-a", "hq/gd/gd", "hq/gd/sz/sz")
 				hq, s := f.sites["hq-a"], f.sites[at]
-				hq.stage()
+				hq.setStagedPolicy()
 				first := hq.push("prod/web:live", image(100, 1))
-				hq.promote("prod/web:live", "", "{name: all, groups: ['**']}").in("succeeded", 1)
+				hq.promote("prod/web:live", "", "{name: all, groups: ['**']}").waitPhase("succeeded", 1)
 				second := hq.push("prod/web:live", image(100, 1))
-				hq.where("prod/web:live", "sz", inState("held"))
+				hq.waitRefStatus("prod/web:live", "sz", inState("held"))
 				release := hq.promote("prod/web:live", "", "{name: all, groups: ['**']}")
-				release.in("succeeded", 1)
-				f.sites["sz"].shows("prod/web:live", second)
+				release.waitPhase("succeeded", 1)
+				f.sites["sz"].waitServes("prod/web:live", second)
 				pin := hq.pinFor(2 * time.Minute)
 
-				s.bootsWithClock(wrong)
-				hq.treeSays(at, "degraded", "the clock of "+at+" is wrong by")
-				s.doctorSays("clock", "fail", "NTP")
-				f.delivers("app/web:1")
+				s.restartWithClock(wrong)
+				hq.waitSiteState(at, "degraded", "the clock of "+at+" is wrong by")
+				s.waitDoctorCheck("clock", "fail", "NTP")
+				f.pushAndWait("app/web:1")
 				if time.Sleep(3 * time.Minute); at == "hq-a" {
-					hq.hasPins(pin)
+					hq.requirePins(pin)
 				}
 
 				s.host.SetClock(0)
-				hq.treeSays(at, "synced")
+				hq.waitSiteState(at, "synced")
 				release.steer("rollback")
-				f.sites["sz"].shows("prod/web:live", first)
-				f.sites["sz"].loses(pinTag("ops/operand", pin))
+				f.sites["sz"].waitServes("prod/web:live", first)
+				f.sites["sz"].waitGone(pinTag("ops/operand", pin))
 			})
 		}
 	}
@@ -63,14 +63,14 @@ func TestClock_CertificatesGoByTheBelievedTime(t *testing.T) {
 		hq.host.SetClock(400 * oneDay)
 		must(t, call())
 		time.Sleep(12 * time.Minute)
-		hq.bootsWithClock(-11 * time.Minute)
-		if hq.ready(); call() == nil {
+		hq.restartWithClock(-11 * time.Minute)
+		if hq.waitReady(); call() == nil {
 			t.Error("a clock that is behind makes an expired certificate valid")
 		}
 		_, err = hq.admin.Revoke(t.Context(), &adminv1.RevokeRequest{User: "ann"})
-		must(t, says(fmt.Sprint(err), "repeat this command"))
+		must(t, checkContains(fmt.Sprint(err), "repeat this command"))
 		time.Sleep(time.Hour)
-		f.delivers("app/web:1")
+		f.pushAndWait("app/web:1")
 	})
 }
 
@@ -78,7 +78,7 @@ func TestClock_OffForAYear(t *testing.T) {
 	for _, paths := range []string{"hq/hq-a hq/gd/gd hq/gd/sz/sz", "hq/hq-a hq/hq-b hq/hq-c hq/gd/gd", "hq/hq-a hq/hq-b"} {
 		subtestInWorld(t, fmt.Sprint(len(strings.Fields(paths)), " sites"), func(t *testing.T) {
 			f := startRenewing(t, strings.Fields(paths)...)
-			f.delivers("app/web:1")
+			f.pushAndWait("app/web:1")
 			for _, s := range f.sites {
 				s.stop()
 			}
@@ -88,14 +88,14 @@ func TestClock_OffForAYear(t *testing.T) {
 			}
 			within(t, 10*time.Minute, "all believe their clocks", func() (err error) {
 				for _, s := range f.sites {
-					err = errors.Join(err, says(s.log.String(), "is believed again"))
+					err = errors.Join(err, checkContains(s.log.String(), "is believed again"))
 				}
 				return err
 			})
 			for name := range f.sites {
-				f.sites["hq-a"].treeSays(name, "synced")
+				f.sites["hq-a"].waitSiteState(name, "synced")
 			}
-			f.delivers("app/web:2")
+			f.pushAndWait("app/web:2")
 		})
 	}
 }
@@ -105,12 +105,12 @@ func TestClock_OnlyHeadquartersWasOff(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		f := startRenewing(t, "hq/hq-a", "hq/gd/gd")
 		hq := f.sites["hq-a"]
-		f.delivers("app/web:1")
+		f.pushAndWait("app/web:1")
 		hq.stop()
 		time.Sleep(90 * time.Minute)
 		hq.start()
-		within(t, 5*time.Minute, "it believes its clock", func() error { return says(hq.log.String(), "is believed again") })
-		f.delivers("app/web:2")
+		within(t, 5*time.Minute, "it believes its clock", func() error { return checkContains(hq.log.String(), "is believed again") })
+		f.pushAndWait("app/web:2")
 	})
 }
 
@@ -121,13 +121,13 @@ func TestClock_WrongAtTheFirstStart(t *testing.T) {
 		gd, sz := f.sites["gd"], f.sites["sz"]
 		gd.stop()
 		must(t, os.RemoveAll(gd.dir+"/data"))
-		gd.bootsWithClock(8 * time.Hour)
-		f.sites["hq-a"].treeSays("gd", "degraded", "is wrong by +8h")
+		gd.restartWithClock(8 * time.Hour)
+		f.sites["hq-a"].waitSiteState("gd", "degraded", "is wrong by +8h")
 		sz.stop()
 		time.Sleep(10 * time.Minute)
 		sz.start()
-		f.delivers("app/web:1")
-		f.sites["hq-a"].treeSays("sz", "synced")
+		f.pushAndWait("app/web:1")
+		f.sites["hq-a"].waitSiteState("sz", "synced")
 	})
 }
 
@@ -138,18 +138,18 @@ func TestClock_LoneHeadquartersAsks(t *testing.T) {
 		hq.stop()
 		time.Sleep(30 * oneDay)
 		hq.start()
-		hq.treeSays("hq-a", "degraded", "differs by +30 days", "no other agent has confirmed it")
-		hq.doctorSays("clock", "fail", "fanoutctl clock accept")
-		hq.promote("app/web:1@"+hq.push("app/web:1", image(100, 1)), "live", "{name: all, groups: [hq]}").in("succeeded", 1)
+		hq.waitSiteState("hq-a", "degraded", "differs by +30 days", "no other agent has confirmed it")
+		hq.waitDoctorCheck("clock", "fail", "fanoutctl clock accept")
+		hq.promote("app/web:1@"+hq.push("app/web:1", image(100, 1)), "live", "{name: all, groups: [hq]}").waitPhase("succeeded", 1)
 		later := hq.pinFor(time.Hour)
-		hq.hasPins(pin, later)
+		hq.requirePins(pin, later)
 
 		if r, err := hq.admin.AcceptClock(t.Context(), &adminv1.AcceptClockRequest{}); err != nil || !r.GetChanged() {
 			t.Fatal(r, err)
 		}
-		hq.treeSays("hq-a", "synced")
-		hq.loses(pinTag("ops/operand", pin))
-		hq.hasPins(later)
+		hq.waitSiteState("hq-a", "synced")
+		hq.waitGone(pinTag("ops/operand", pin))
+		hq.requirePins(later)
 	})
 }
 
@@ -158,22 +158,22 @@ func TestClock_CatalogInTheFuture(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd", group: "hq/gd"})
 		hq := sites["hq-a"]
-		hq.stage()
+		hq.setStagedPolicy()
 		release := func() (startedRollout, string) {
 			digest := hq.push("prod/web:live", image(100, 1))
-			hq.where("prod/web:live", "gd", inState("held"))
+			hq.waitRefStatus("prod/web:live", "gd", inState("held"))
 			r := hq.promote("prod/web:live", "", "{name: all, groups: ['**']}")
-			r.in("succeeded", 1)
+			r.waitPhase("succeeded", 1)
 			return r, digest
 		}
 		hq.host.SetClock(400 * oneDay)
 		early, first := release()
 		hq.supervised = true
-		hq.bootsWithClock(0)
-		hq.ready()
+		hq.restartWithClock(0)
+		hq.waitReady()
 		// Its databases have a date in the future, and it goes by that date until the province has confirmed its clock.
 		eventually(t, "headquarters believes its clock", func() error {
-			tree, err := ask[view.Tree](hq, "tree")
+			tree, err := getDocument[view.Tree](hq, "tree")
 			if err == nil && time.Since(*tree.AsOf).Abs() > time.Minute {
 				return fmt.Errorf("it goes by %s", tree.AsOf)
 			}
@@ -182,12 +182,12 @@ func TestClock_CatalogInTheFuture(t *testing.T) {
 
 		later, _ := release()
 		for _, r := range []startedRollout{early, later} {
-			if ended := r.in("succeeded", 1).GetEnded().AsTime(); time.Since(ended).Abs() > time.Minute {
+			if ended := r.waitPhase("succeeded", 1).GetEnded().AsTime(); time.Since(ended).Abs() > time.Minute {
 				t.Errorf("a rollout counts as ended at %s", ended)
 			}
 		}
 		later.steer("rollback")
-		sites["gd"].shows("prod/web:live", first)
+		sites["gd"].waitServes("prod/web:live", first)
 	})
 }
 
@@ -202,14 +202,14 @@ func TestClock_ParentDrifts(t *testing.T) {
 			time.Sleep(time.Minute)
 		}
 		sz.start()
-		hq.treeSays("sz", "degraded", "the clocks of sz and hq-a differ by 7m")
-		sz.doctorSays("clock", "fail", "check the date at sz and at hq-a")
+		hq.waitSiteState("sz", "degraded", "the clocks of sz and hq-a differ by 7m")
+		sz.waitDoctorCheck("clock", "fail", "check the date at sz and at hq-a")
 
 		hq.host.SetClock(0)
 		_, err := hq.admin.AcceptClock(t.Context(), &adminv1.AcceptClockRequest{})
 		must(t, err)
-		hq.treeSays("sz", "synced")
-		hq.treeSays("hq-a", "synced")
+		hq.waitSiteState("sz", "synced")
+		hq.waitSiteState("hq-a", "synced")
 	})
 }
 
@@ -220,9 +220,9 @@ func TestClock_InstalledInTheFuture(t *testing.T) {
 		hq.host.SetClock(-3 * oneDay)
 		_, err := hq.admin.AcceptClock(t.Context(), &adminv1.AcceptClockRequest{})
 		must(t, err)
-		hq.doctorSays("authority", "warn", "it begins at", "wait until it begins")
-		hq.doctorSays("certificate", "fail", "while the clock of headquarters was ahead")
+		hq.waitDoctorCheck("authority", "warn", "it begins at", "wait until it begins")
+		hq.waitDoctorCheck("certificate", "fail", "while the clock of headquarters was ahead")
 		_, err = hq.admin.CreateToken(t.Context(), &adminv1.CreateTokenRequest{Group: "hq/sz", Site: "sz"})
-		must(t, says(fmt.Sprint(err), "no site can join yet", "install headquarters again"))
+		must(t, checkContains(fmt.Sprint(err), "no site can join yet", "install headquarters again"))
 	})
 }

@@ -18,12 +18,12 @@ func TestCloned(t *testing.T) { inWorld(t, testCloned) }
 func testCloned(t *testing.T) {
 	sites := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq, city := sites["hq"], sites["hq/gd/sz"]
-	clone := layAtHome(t, spec{name: city.Config.Site, group: "hq/gd/sz", parents: city.Config.Fabric.Parents})
+	clone := prepareAtHome(t, spec{name: city.Config.Site, group: "hq/gd/sz", parents: city.Config.Fabric.Parents})
 	clone.start()
 	addr := clone.addr(7401)
 
-	ref := at("app/web:1")
-	city.shows(ref.String(), hq.push(ref.String()))
+	ref := refOf("app/web:1")
+	city.waitServes(ref.String(), hq.push(ref.String()))
 	namesBoth := func(text string) bool {
 		return strings.Contains(text, addr) && strings.Contains(text, city.Config.Fabric.Advertise)
 	}

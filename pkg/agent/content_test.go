@@ -69,8 +69,8 @@ func testContent(t *testing.T) {
 	}
 	for ref, want := range pushed {
 		for _, s := range sites {
-			s.shows(ref, want.Digest)
-			if got, err := s.registry.Resolve(t.Context(), at(ref).Repository, at(ref).Tag); got.GetMediaType() != want.MediaType {
+			s.waitServes(ref, want.Digest)
+			if got, err := s.registry.Resolve(t.Context(), refOf(ref).Repository, refOf(ref).Tag); got.GetMediaType() != want.MediaType {
 				t.Errorf("%s serves %s as %v: %v", s.name, ref, got, err)
 			}
 		}
@@ -79,9 +79,9 @@ func testContent(t *testing.T) {
 	// A layer that the city has in a repository of its own does not cross its link.
 	city, own := sites[4], registrytest.Bytes(3, 4*chatter)
 	city.push("local/base:1", registrytest.NewImage(3, own))
-	eventually(t, "the city knows its own image", func() error { return says(city.log.String(), "content was indexed", "local/base:1") })
-	carried := meter(t, sites[3].linkTo(city))
-	city.shows("app/onbase:1", sites[1].push("app/onbase:1", registrytest.NewImage(4, own, base)))
+	eventually(t, "the city knows its own image", func() error { return checkContains(city.log.String(), "content was indexed", "local/base:1") })
+	carried := startLinkMeter(t, sites[3].linkTo(city))
+	city.waitServes("app/onbase:1", sites[1].push("app/onbase:1", registrytest.NewImage(4, own, base)))
 	carried(0, 0)
 }
 
@@ -95,24 +95,24 @@ func testContentReferrers(t *testing.T) {
 	everywhere := func(subject registry.Manifest, referrers ...registry.Manifest) {
 		t.Helper()
 		for _, s := range sites {
-			s.hasReferrers(repo, subject, referrers...)
+			s.waitReferrers(repo, subject, referrers...)
 		}
 	}
 	b.push(repo+":1", img)
 	all := []registry.Manifest{b.sign(repo, subject, "at once")}
 	everywhere(subject, all...)
-	a.quiet(repo+":1", subject.Digest)
+	a.waitDeliveredEverywhere(repo+":1", subject.Digest)
 	all = append(all, a.sign(repo, subject, "at two masters"), b.sign(repo, subject, "at the same time"))
 	everywhere(subject, all...)
 	all = append(all, c.sign(repo, subject, "by a client that read the list too early"))
-	c.listOnly(repo, subject, all[3])
+	c.overwriteReferrers(repo, subject, all[3])
 	everywhere(subject, all...)
-	a.quiet(repo+":1", subject.Digest)
-	sites[4].listOnly(repo, subject)
+	a.waitDeliveredEverywhere(repo+":1", subject.Digest)
+	sites[4].overwriteReferrers(repo, subject)
 	everywhere(subject, all...)
 
 	c.pushByDigest(repo, part)
-	c.quiet(repo+":index", c.pushIndex(repo, "index", part.Manifest))
+	c.waitDeliveredEverywhere(repo+":index", c.pushIndex(repo, "index", part.Manifest))
 	sbom := a.sign(repo, part.Manifest, "of a platform")
 	everywhere(part.Manifest, sbom)
 	everywhere(sbom, b.sign(repo, sbom, "of a referrer"))

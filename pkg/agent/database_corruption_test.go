@@ -30,7 +30,7 @@ func TestDamage_StalePages(t *testing.T) {
 			var copies stalepage.History
 			for i := range 20 {
 				ref := fmt.Sprint("app/web:", i)
-				city.shows(ref, hq.push(ref, image(100, 1)))
+				city.waitServes(ref, hq.push(ref, image(100, 1)))
 				synctest.Wait()
 				copies.Add(t, city.dataPath(name))
 			}
@@ -45,7 +45,7 @@ func TestDamage_StalePages(t *testing.T) {
 				must(t, os.WriteFile(city.dataPath(name), copies.Draw(seed), 0o600))
 				city.start()
 				ref := fmt.Sprint("app/new:", seed)
-				city.shows(ref, hq.push(ref, image(100, 1)))
+				city.waitServes(ref, hq.push(ref, image(100, 1)))
 				city.stop()
 			}
 		})
@@ -66,13 +66,13 @@ func TestDamage_WellFormedDatabase(t *testing.T) {
 	} {
 		subtestInWorld(t, name, func(t *testing.T) {
 			hq, city := new(disk).startPair(t)
-			city.shows("app/web:1", hq.push("app/web:1", image(100, 1)))
+			city.waitServes("app/web:1", hq.push("app/web:1", image(100, 1)))
 			time.Sleep(10 * time.Second)
 			city.stop()
 			damage(city)
 			city.start()
-			city.shows("app/web:1", hq.push("app/web:1", image(100, 1)))
-			must(t, says(city.log.String(), "was moved aside"))
+			city.waitServes("app/web:1", hq.push("app/web:1", image(100, 1)))
+			must(t, checkContains(city.log.String(), "was moved aside"))
 		})
 	}
 }
@@ -81,12 +81,12 @@ func TestDamage_DivergedMemberKeepsServing(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		hq, city := new(disk).startPair(t)
 		one := hq.push("app/web:1", image(100, 1))
-		city.shows("app/web:1", one)
+		city.waitServes("app/web:1", one)
 		city.stop()
 		must(t, os.WriteFile(city.dataPath("raft/diverged"), []byte("in records"), 0o600))
 		city.start()
-		city.notReady("differs", "move 'raft' and 'store'")
-		city.shows("app/web:1", one)
+		city.waitNotReady("differs", "move 'raft' and 'store'")
+		city.waitServes("app/web:1", one)
 	})
 }
 
@@ -98,33 +98,33 @@ func TestNewerData_AtTheStart(t *testing.T) {
 		"entry":                    (*site).writeNewerEntry,
 		"snapshot":                 (*site).writeNewerSnapshot,
 		"item of a snapshot":       func(s *site) { s.writeSnapshot(catalog.FeatureLevel, &catalogv1.SnapshotItem{}) },
-		"store, unreadable log":    func(s *site) { s.writeNewerStore(); s.damage("raft/raft.db", "zeros") },
-		"snapshot, unreadable log": func(s *site) { s.writeNewerSnapshot(); s.damage("raft/raft.db", "zeros") },
-		"entry, unreadable store":  func(s *site) { s.writeNewerEntry(); s.damage("store/meta.db", "zeros") },
+		"store, unreadable log":    func(s *site) { s.writeNewerStore(); s.damageFile("raft/raft.db", "zeros") },
+		"snapshot, unreadable log": func(s *site) { s.writeNewerSnapshot(); s.damageFile("raft/raft.db", "zeros") },
+		"entry, unreadable store":  func(s *site) { s.writeNewerEntry(); s.damageFile("store/meta.db", "zeros") },
 		"entry, unreadable entry":  func(s *site) { s.appendToLog(77, nil); s.writeNewerEntry() },
 	} {
 		subtestInWorld(t, name, func(t *testing.T) {
 			hq, city := new(disk).startPair(t)
 			one := hq.push("app/web:1", image(100, 1))
-			city.shows("app/web:1", one)
+			city.waitServes("app/web:1", one)
 			time.Sleep(10 * time.Second)
 			city.stop()
 			write(city)
 			before := city.databaseFiles()
 			city.start()
 
-			city.notReady(newerData, wayBack)
-			hq.treeSays("c", "unreachable", newerData)
+			city.waitNotReady(newerData, wayBack)
+			hq.waitSiteState("c", "unreachable", newerData)
 			eventually(t, "doctor says what to do", func() error {
 				stream, err := city.admin.Doctor(t.Context(), &adminv1.DoctorRequest{})
 				if err != nil {
 					return err
 				}
 				resp, err := stream.Recv()
-				return errors.Join(err, says(resp.String(), newerData, wayBack))
+				return errors.Join(err, checkContains(resp.String(), newerData, wayBack))
 			})
 			time.Sleep(time.Minute)
-			city.shows("app/web:1", one)
+			city.waitServes("app/web:1", one)
 			if n := strings.Count(city.log.String(), wayBack); n != 1 {
 				t.Errorf("the log says %d times what to do", n)
 			}
@@ -149,8 +149,8 @@ func TestNewerData_NoGarbageCollection(t *testing.T) {
 		}))
 		hq.start()
 		time.Sleep(3 * time.Hour)
-		must(t, says(hq.log.String(), "garbage is collected later", errNoAgent.Error()))
-		_, err := os.Stat(hq.stored(blobFile(registry.DigestOf(img.Blobs[0]))))
+		must(t, checkContains(hq.log.String(), "garbage is collected later", errNoAgent.Error()))
+		_, err := os.Stat(hq.storagePath(blobFile(registry.DigestOf(img.Blobs[0]))))
 		must(t, err)
 	})
 }
@@ -163,7 +163,7 @@ func TestNewerData_AtAMemberOfHeadquarters(t *testing.T) {
 		sites["hq-c"].stop()
 		sites["hq-c"].writeNewerEntry()
 		sites["hq-c"].start()
-		sites["hq-a"].treeSays("hq-c", "unreachable", newerData)
+		sites["hq-a"].waitSiteState("hq-c", "unreachable", newerData)
 	})
 }
 
@@ -175,7 +175,7 @@ func TestNewerData_FromTheGroup(t *testing.T) {
 			spec{name: "gd-c", group: "hq/gd", supervised: true})
 		hq, leader, member, third := sites["hq"], sites["gd-a"], sites["gd-b"], sites["gd-c"]
 		one := hq.push("app/web:1", image(100, 1))
-		hq.quiet("app/web:1", one)
+		hq.waitDeliveredEverywhere("app/web:1", one)
 		time.Sleep(10 * time.Second)
 		leader.kill()
 		member.kill()
@@ -193,8 +193,8 @@ func TestNewerData_FromTheGroup(t *testing.T) {
 			return err != nil
 		})
 		third.start()
-		member.notReady(newerData, wayBack)
-		member.shows("app/web:1", one)
-		hq.treeSays("gd-b", "unreachable", newerData)
+		member.waitNotReady(newerData, wayBack)
+		member.waitServes("app/web:1", one)
+		hq.waitSiteState("gd-b", "unreachable", newerData)
 	})
 }

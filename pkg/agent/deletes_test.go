@@ -29,28 +29,28 @@ func testDeletedAtHeadquarters(t *testing.T, policy string) {
 	hq, gd, img := all["hq-a"], all["gd-a"], image(1<<10, 1)
 	digest := hq.push("app/web:1", img)
 	stays, goes := hq.sign(repo, img.Manifest, "stays"), hq.sign(repo, img.Manifest, "goes")
-	gd.hasReferrers(repo, img.Manifest, stays, goes)
+	gd.waitReferrers(repo, img.Manifest, stays, goes)
 	for ref, content := range map[string]registrytest.Image{"app/web:2": img, "app/web:" + catalog.SignatureTags(digest)[0]: image(1<<10, 1)} {
-		hq.quiet(ref, hq.push(ref, content))
+		hq.waitDeliveredEverywhere(ref, hq.push(ref, content))
 		if hq.deleteTag(ref); policy == "propagate" {
-			gd.loses(ref)
+			gd.waitGone(ref)
 		} else {
-			hq.where(ref, "hq-a", inState("expired", "headquarters has deleted"))
-			gd.shows(ref, content.Manifest.Digest)
+			hq.waitRefStatus(ref, "hq-a", inState("expired", "headquarters has deleted"))
+			gd.waitServes(ref, content.Manifest.Digest)
 		}
-		must(t, hq.gone(ref))
+		must(t, hq.checkGone(ref))
 	}
 
 	must(t, hq.registry.DeleteManifest(t.Context(), repo, goes.Digest))
-	hq.listOnly(repo, img.Manifest)
-	hq.reports(goes.Digest)
-	hq.hasReferrers(repo, img.Manifest, stays)
-	gd.hasReferrers(repo, img.Manifest, stays, goes)
-	must(t, hq.gone(repo+":"+goes.Digest))
+	hq.overwriteReferrers(repo, img.Manifest)
+	hq.waitEvents(goes.Digest)
+	hq.waitReferrers(repo, img.Manifest, stays)
+	gd.waitReferrers(repo, img.Manifest, stays, goes)
+	must(t, hq.checkGone(repo+":"+goes.Digest))
 
-	hq.shows("app/web:1", digest)
-	gd.shows("app/web:1", digest)
-	gd.shows("app/web:2", hq.push("app/web:2", img))
+	hq.waitServes("app/web:1", digest)
+	gd.waitServes("app/web:1", digest)
+	gd.waitServes("app/web:2", hq.push("app/web:2", img))
 }
 
 // A registry is wiped while a sweep asks for its marker, and notifications about its tags arrive before the answer. That
@@ -63,7 +63,7 @@ func testLossNoticedByAnother(t *testing.T) {
 	a := all["hq-a"]
 	for i := range tags {
 		ref := fmt.Sprint("app/web:", i)
-		a.quiet(ref, all["hq-b"].push(ref, image(1<<10, 1)))
+		a.waitDeliveredEverywhere(ref, all["hq-b"].push(ref, image(1<<10, 1)))
 	}
 	until(t, "hq-a has a marker", func() bool { return a.faulty.Tag(registry.MarkerRepository, registry.MarkerTag(a.name)) != "" })
 	var asking, wiped atomic.Bool
@@ -85,18 +85,18 @@ func testLossNoticedByAnother(t *testing.T) {
 	until(t, "a sweep asks for the marker", asking.Load)
 	had := a.faulty.Tags()
 	for ref, digest := range had {
-		a.faulty.RemoveManifest(at(ref).Repository, digest)
+		a.faulty.RemoveManifest(refOf(ref).Repository, digest)
 	}
 	wiped.Store(true)
 	for i := range tags {
-		announce(t, a.agent, "delete", "app/web", fmt.Sprint(i), "")
+		sendNotification(t, a.agent, "delete", "app/web", fmt.Sprint(i), "")
 	}
 	until(t, "the agent has asked for the tags", func() bool { return looks.Load() >= tags })
 	for i := range tags {
 		ref := fmt.Sprint("app/web:", i)
-		a.shows(ref, had[ref])
+		a.waitServes(ref, had[ref])
 	}
-	if a.warnings("Unpublished") > 0 {
+	if a.countEvents("Unpublished") > 0 {
 		t.Error("what was wiped counts as deleted")
 	}
 }

@@ -88,7 +88,7 @@ func testCostOfSmallImage(t *testing.T, mbit int) {
 			if v > 0 {
 				least[name] = cost
 			}
-			s.shows(ref, digest)
+			s.waitServes(ref, digest)
 		}
 	}
 	for name := range sites {
@@ -96,7 +96,7 @@ func testCostOfSmallImage(t *testing.T, mbit int) {
 			t.Errorf("an image costs %s %+v, want %+v", name, least[name], want[name])
 		}
 	}
-	if made := sum(deltasMade, hq) + sum(`fanout_delta_made_total{result="unwanted"}`, hq); made > 0 {
+	if made := sumMetric(deltasMade, hq) + sumMetric(`fanout_delta_made_total{result="unwanted"}`, hq); made > 0 {
 		t.Errorf("headquarters began %v deltas between layers that have nothing in common", made)
 	}
 }

@@ -24,7 +24,7 @@ func testManifestsComeThroughTheCarrier(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: group}, spec{name: "gd-b", group: group}, spec{name: "gd-c", group: group})
 	hq := sites["hq-a"]
 	eventually(t, "the province has a carrier", func() error {
-		tree, err := ask[view.Tree](hq, "tree?group="+group)
+		tree, err := getDocument[view.Tree](hq, "tree?group="+group)
 		if err == nil && (len(tree.Groups) == 0 || tree.Groups[0].Carrier == "") {
 			err = errors.New("it has none")
 		}
@@ -33,7 +33,7 @@ func testManifestsComeThroughTheCarrier(t *testing.T) {
 	link := hq.world.Link("hq", group)
 	before := link.Forward.Bytes()
 	link.Shape(300<<10, 0) // the manifest takes some seconds, in which the others request it
-	hq.quiet("app/large:1", hq.push("app/large:1",
+	hq.waitDeliveredEverywhere("app/large:1", hq.push("app/large:1",
 		registrytest.NewArtifact("application/vnd.example", fmt.Sprintf("%x", registrytest.Bytes(1, size/2)), nil)))
 	if n := link.Forward.Bytes() - before; n < size || n > size+size/256+chatter {
 		t.Errorf("%d bytes crossed for a manifest of %d", n, size)
@@ -56,7 +56,7 @@ func testLayerIsAManifest(t *testing.T) {
 		t.Helper()
 		hq.push(ref, img)
 		for _, s := range sites {
-			s.shows(ref, img.Manifest.Digest)
+			s.waitServes(ref, img.Manifest.Digest)
 		}
 	}
 	app := image(1<<12, 1)
@@ -74,8 +74,8 @@ func testMetricsTell(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"})
 	hq, gd := sites["hq-a"], sites["gd-a"]
 	img := image(1<<20, 1)
-	gd.shows("app/web:1", hq.push("app/web:1", img))
-	gd.shows("app/copy:1", hq.push("app/copy:1", img))
+	gd.waitServes("app/web:1", hq.push("app/web:1", img))
+	gd.waitServes("app/copy:1", hq.push("app/copy:1", img))
 	atLeast := func(s *site, name string, want float64) {
 		t.Helper()
 		eventually(t, s.name+" counts "+name, func() error {
@@ -97,7 +97,7 @@ func testMetricsTell(t *testing.T) {
 		t.Errorf("%v bytes were present before anything else came to their repository", v)
 	}
 	more := registrytest.NewImage(1, img.Blobs[1], registrytest.Bytes(1, 1<<10))
-	gd.shows("app/web:1", hq.push("app/web:1", more))
+	gd.waitServes("app/web:1", hq.push("app/web:1", more))
 	atLeast(gd, `fanout_delivery_saved_bytes_total{how="present"}`, 1<<20)
 	if v, ok := gd.metric(`fanout_delivery_saved_bytes_total{how="present"}`); !ok || v > 1.2*(1<<20) {
 		t.Errorf("%v bytes were present of a layer of 1 MiB", v)
@@ -139,7 +139,7 @@ func testMemberWithAnotherFileIsDegraded(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "hq-b", group: "hq"}, spec{name: "hq-c", group: "hq", extra: "drift: {changed: report}\n"})
 	eventually(t, "the tree names the key", func() error {
 		out, err := sites["hq-a"].get("/api/v1/tree")
-		return errors.Join(err, says(out, "differs from the group's settings in drift"))
+		return errors.Join(err, checkContains(out, "differs from the group's settings in drift"))
 	})
 }
 
@@ -156,37 +156,37 @@ func testStagedOtherRegistries(t *testing.T) {
 	const ref = "prod/web:stable"
 	const size, layers = 128 << 10, 2
 	was := hq.push(ref, image(1<<16, 1))
-	hq.quiet(ref, was)
-	hq.stage()
-	before := received(a, b)
+	hq.waitDeliveredEverywhere(ref, was)
+	hq.setStagedPolicy()
+	before := receivedBytes(a, b)
 	is := hq.push(ref, image(size, layers))
 	for _, s := range []*site{a, b, own} {
-		hq.where(ref, s.name, func(w view.Site) error {
-			s.shows(ref, was)
+		hq.waitRefStatus(ref, s.name, func(w view.Site) error {
+			s.waitServes(ref, was)
 			if w.State != "held" || w.BytesLeft != 0 {
 				return errors.New("it is not held")
 			}
 			return nil
 		})
 	}
-	if got := received(a, b) - before; got < size*layers || got > size*layers+chatter {
+	if got := receivedBytes(a, b) - before; got < size*layers || got > size*layers+chatter {
 		t.Errorf("the members of a shared storage took %v bytes of %d", got, size*layers)
 	}
-	own.shows("prod/web:"+local.HoldTag(is), is)
-	taken := received(a, b, own)
+	own.waitServes("prod/web:"+local.HoldTag(is), is)
+	taken := receivedBytes(a, b, own)
 	p := hq.promote(ref+"@"+is, "", "{name: own, groups: [hq/hn]}", `{name: rest, groups: ["**"]}`)
-	p.in("succeeded", 2)
+	p.waitPhase("succeeded", 2)
 	for _, s := range []*site{a, b, own} {
-		s.shows(ref, is)
+		s.waitServes(ref, is)
 	}
 	own.killRegistry() // held content survives the registry's process
 	own.startRegistry(true)
 	p.steer("rollback")
-	p.in("rolled-back", 2)
+	p.waitPhase("rolled-back", 2)
 	for _, s := range []*site{a, b, own} {
-		s.shows(ref, was)
+		s.waitServes(ref, was)
 	}
-	if got := received(a, b, own) - taken; got > 0 {
+	if got := receivedBytes(a, b, own) - taken; got > 0 {
 		t.Errorf("%v bytes of blobs were taken to move tags", got)
 	}
 }
@@ -210,9 +210,9 @@ func testSharedStorageHeadquarters(t *testing.T) {
 		for _, other := range both {
 			other.notify("app/web", "1", digest)
 		}
-		sites["gd-a"].shows("app/web:1", digest)
+		sites["gd-a"].waitServes("app/web:1", digest)
 	}
-	both[1].quiet("app/web:1", digest)
+	both[1].waitDeliveredEverywhere("app/web:1", digest)
 	stream, err := both[0].admin.Publish(t.Context(), &adminv1.PublishRequest{Ref: "app/web:1"})
 	must(t, err)
 	var last *adminv1.PublishResponse
@@ -223,9 +223,9 @@ func testSharedStorageHeadquarters(t *testing.T) {
 	if published := view.PublishOf(last, nil); published.Revision != pushes || published.Copies != 1 {
 		t.Errorf("revision %d with %d copies after %d pushes to one storage", published.Revision, published.Copies, pushes)
 	}
-	both[0].hasNoConflicts()
+	both[0].requireNoConflicts()
 	for _, s := range both {
-		if n := received(s); n > 0 {
+		if n := receivedBytes(s); n > 0 {
 			t.Errorf("%s took %v bytes of what its registry shows", s.name, n)
 		}
 	}

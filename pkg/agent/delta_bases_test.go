@@ -32,8 +32,8 @@ func TestDelta_FirstFill(t *testing.T) { inWorld(t, testDeltaFirstFill) }
 func testDeltaFirstFill(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
 	hq, below := sites["hq"], []*site{sites["gd"], sites["sz"]}
-	hq.thin("hq", "hq/gd")
-	hq.thin("hq/gd", "hq/gd/sz")
+	hq.throttleLink("hq", "hq/gd")
+	hq.throttleLink("hq/gd", "hq/gd/sz")
 	hq.world.Link("hq", "hq/gd").Cut()
 	layer, digests := registrytest.Bytes(1, 2*mib), map[string]string{}
 	for v := range 10 {
@@ -46,10 +46,10 @@ func testDeltaFirstFill(t *testing.T) {
 	hq.world.Link("hq", "hq/gd").Heal()
 	for i, s := range below {
 		for ref, digest := range digests {
-			s.shows(ref, digest)
+			s.waitServes(ref, digest)
 		}
 		if n := ways[i].Bytes(); n > 2*int64(len(layer)) {
-			t.Errorf("%d bytes came to %s, which rebuilt %v layers of %d", n, s.name, sum(layersRebuilt, s), len(layer))
+			t.Errorf("%d bytes came to %s, which rebuilt %v layers of %d", n, s.name, sumMetric(layersRebuilt, s), len(layer))
 		}
 	}
 }
@@ -64,18 +64,18 @@ func TestDelta_Bases(t *testing.T) {
 		whole    bool
 	}{
 		"another repository, after a restart": {before: func(hq, gd *site) {
-			hq.quiet("base/os:1", hq.push("base/os:1", old))
-			hq.quiet("prod/web:1", hq.push("prod/web:1", registrytest.NewImage(3, unrelated)))
+			hq.waitDeliveredEverywhere("base/os:1", hq.push("base/os:1", old))
+			hq.waitDeliveredEverywhere("prod/web:1", hq.push("prod/web:1", registrytest.NewImage(3, unrelated)))
 			gd.kill()
 			gd.start()
 		}},
 		"another layer than the one at its position": {before: func(hq, _ *site) {
-			hq.quiet("prod/web:1", hq.push("prod/web:1", registrytest.NewImage(3, system, unrelated)))
+			hq.waitDeliveredEverywhere("prod/web:1", hq.push("prod/web:1", registrytest.NewImage(3, system, unrelated)))
 		}},
 		"a staged image under a private hold": {settings: "holds: {staged: private}\n", before: func(hq, gd *site) {
-			hq.stage()
+			hq.setStagedPolicy()
 			hq.push("prod/db:1", old)
-			hq.where("prod/db:1", "gd", inState("held"))
+			hq.waitRefStatus("prod/db:1", "gd", inState("held"))
 		}},
 		"an image that was never published": {before: func(hq, gd *site) {
 			hq.pushByDigest("prod/web", old)
@@ -84,7 +84,7 @@ func TestDelta_Bases(t *testing.T) {
 		"another repository, which the registry had already": {before: func(hq, gd *site) {
 			img := registrytest.NewImage(3, system[:mib/3])
 			gd.push("prod/db:1", img)
-			hq.quiet("prod/db:1", hq.push("prod/db:1", img))
+			hq.waitDeliveredEverywhere("prod/db:1", hq.push("prod/db:1", img))
 		}},
 		"another repository, from a disk": {before: func(hq, gd *site) {
 			hq.stopLink("hq/gd")
@@ -93,15 +93,15 @@ func TestDelta_Bases(t *testing.T) {
 			disk, _ := hq.exportSeed("hq/gd")
 			gd.importSeed(disk)
 			hq.applyBudget("{groups: [hq/gd], link: [{rate: 1Gbps}]}", gd)
-			gd.shows("base/os:1", digest)
+			gd.waitServes("base/os:1", digest)
 		}},
 		"a layer that a purged image has shared": {before: func(hq, _ *site) {
-			hq.quiet("base/leak:1", hq.push("base/leak:1", registrytest.NewImage(3, system, unrelated)))
-			hq.quiet("base/os:1", hq.push("base/os:1", old))
+			hq.waitDeliveredEverywhere("base/leak:1", hq.push("base/leak:1", registrytest.NewImage(3, system, unrelated)))
+			hq.waitDeliveredEverywhere("base/os:1", hq.push("base/os:1", old))
 			hq.purge("base/leak:1")
 		}},
 		"a purged image is none": {whole: true, before: func(hq, _ *site) {
-			hq.quiet("prod/web:1", hq.push("prod/web:1", old))
+			hq.waitDeliveredEverywhere("prod/web:1", hq.push("prod/web:1", old))
 			hq.purge("prod/web:1")
 		}},
 	} {
@@ -111,16 +111,16 @@ func TestDelta_Bases(t *testing.T) {
 				hq, gd := sites["hq"], sites["gd"]
 				c.before(hq, gd)
 				time.Sleep(10 * time.Second)
-				before := sum(wholeBytes, gd)
+				before := sumMetric(wholeBytes, gd)
 				hq.push("prod/web:2", next)
 				eventually(t, "the layer is there", func() error {
-					if !gd.stores(next) {
+					if !gd.storesImage(next) {
 						return fs.ErrNotExist
 					}
 					return nil
 				})
-				if time.Sleep(time.Second); (sum(wholeBytes, gd)-before > mib/8) != c.whole {
-					t.Errorf("%v bytes came whole, and %v layers were rebuilt", sum(wholeBytes, gd)-before, sum(layersRebuilt, gd))
+				if time.Sleep(time.Second); (sumMetric(wholeBytes, gd)-before > mib/8) != c.whole {
+					t.Errorf("%v bytes came whole, and %v layers were rebuilt", sumMetric(wholeBytes, gd)-before, sumMetric(layersRebuilt, gd))
 				}
 			})
 		})
@@ -139,11 +139,11 @@ func testDeltaUrgentStopsWaiting(t *testing.T) {
 	time.Sleep(5 * time.Second)
 	digest := hq.push("app/web:2", registrytest.NewImage(2, append([]byte("new"), old...)))
 	time.Sleep(10 * time.Second)
-	hq.whySays("app/web:2", "gd", "waiting for a base")
+	hq.requireWhy("app/web:2", "gd", "waiting for a base")
 	began := time.Now()
-	_, err := hq.publishes(&adminv1.PublishRequest{Ref: "app/web:2", Urgent: true})
+	_, err := hq.publish(&adminv1.PublishRequest{Ref: "app/web:2", Urgent: true})
 	must(t, err)
-	if gd.shows("app/web:2", digest); time.Since(began) > 10*time.Second {
+	if gd.waitServes("app/web:2", digest); time.Since(began) > 10*time.Second {
 		t.Errorf("the urgent image took %v", time.Since(began))
 	}
 }
@@ -165,13 +165,13 @@ func testDeltaOneLargeStream(t *testing.T) {
 	for version := 1; version <= 2; version++ {
 		ref := fmt.Sprint("app/web:", version)
 		digest := hq.push(ref, registrytest.NewImage(1, append(jarLayer(version), registrytest.Bytes(2, mib/8)...)))
-		_, err := hq.publishes(&adminv1.PublishRequest{Ref: ref})
+		_, err := hq.publish(&adminv1.PublishRequest{Ref: ref})
 		must(t, err)
-		hq.quiet(ref, digest)
+		hq.waitDeliveredEverywhere(ref, digest)
 	}
 	const deltaBytes = `fanout_transfer_link_bytes_total{reason="delta"}`
-	if sum(layersRebuilt, gd, hn) != 2 || sum(deltaBytes, gd) > 5000 || sum(wholeBytes, gd) > sum(wholeBytes, hn) {
-		t.Errorf("%v layers were rebuilt, from %v and %v bytes", sum(layersRebuilt, gd, hn), sum(deltaBytes, gd), sum(deltaBytes, hn))
+	if sumMetric(layersRebuilt, gd, hn) != 2 || sumMetric(deltaBytes, gd) > 5000 || sumMetric(wholeBytes, gd) > sumMetric(wholeBytes, hn) {
+		t.Errorf("%v layers were rebuilt, from %v and %v bytes", sumMetric(layersRebuilt, gd, hn), sumMetric(deltaBytes, gd), sumMetric(deltaBytes, hn))
 	}
 }
 
@@ -190,8 +190,8 @@ func testDeltaOutdatedDisk(t *testing.T) {
 	time.Sleep(5 * time.Second)
 	gd.importSeed(disk)
 	hq.applyBudget("{groups: [hq/gd], link: [{rate: 1Mbps}]}", gd)
-	if gd.shows("app/web:1", digest); sum(layersRebuilt, gd) != 1 {
-		t.Errorf("%v bytes came whole", sum(wholeBytes, gd))
+	if gd.waitServes("app/web:1", digest); sumMetric(layersRebuilt, gd) != 1 {
+		t.Errorf("%v bytes came whole", sumMetric(wholeBytes, gd))
 	}
 }
 
@@ -213,7 +213,7 @@ func testDeltaCrashInRebuild(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", fake: true, extra: deltaAlways + "limits: {spool: 1MiB}\n"})
 	hq, gd := sites["hq"], sites["gd"]
 	layer := func(version int) []byte { return append(jarLayer(version), registrytest.Bytes(2, 3*mib)...) }
-	gd.shows("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, layer(1))))
+	gd.waitServes("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, layer(1))))
 	time.Sleep(time.Second)
 	// The layer passes through the small spool, so its rebuild stops when the upload does.
 	repair := gd.faulty.AddFault(harbortest.Fault{Hang: true, Match: func(r *http.Request) bool {
@@ -224,14 +224,14 @@ func testDeltaCrashInRebuild(t *testing.T) {
 	hq.push("app/web:2", img)
 	signature := hq.sign("app/web", img.Manifest, "signed")
 	time.Sleep(5 * time.Second)
-	hq.whySays("app/web:2", "gd", "it is being rebuilt from a delta")
+	hq.requireWhy("app/web:2", "gd", "it is being rebuilt from a delta")
 	gd.kill()
 	repair()
 	gd.start()
-	gd.shows("app/web:2", img.Manifest.Digest)
-	gd.hasReferrers("app/web", img.Manifest, signature)
+	gd.waitServes("app/web:2", img.Manifest.Digest)
+	gd.waitReferrers("app/web", img.Manifest, signature)
 	left, _ := filepath.Glob(filepath.Join(gd.dir, "data/delta-*"))
-	if n := down.Bytes() - before; n > 2*chatter || len(left) > 0 || sum(layersFailed, gd) > 0 {
+	if n := down.Bytes() - before; n > 2*chatter || len(left) > 0 || sumMetric(layersFailed, gd) > 0 {
 		t.Errorf("the link carried %d bytes, and these files are left: %v", n, left)
 	}
 }
@@ -246,11 +246,11 @@ func testDeltaCountsBytes(t *testing.T) {
 	hq.linkTo(gd).Shape(20e6/8, 10*time.Millisecond)
 	publish := func(ref string, layer []byte) string {
 		digest := hq.push(ref, registrytest.NewImage(1, layer))
-		_, err := hq.publishes(&adminv1.PublishRequest{Ref: ref})
+		_, err := hq.publish(&adminv1.PublishRequest{Ref: ref})
 		must(t, err)
 		return digest
 	}
-	gd.shows("app/web:1", publish("app/web:1", old))
+	gd.waitServes("app/web:1", publish("app/web:1", old))
 	time.Sleep(2 * time.Minute)
 	gd.kill()
 	gd.start()
@@ -262,15 +262,15 @@ func testDeltaCountsBytes(t *testing.T) {
 	}})
 	digest := publish("app/web:2", append([]byte("new"), old...))
 	time.Sleep(13 * time.Second)
-	hq.whySays("app/web:2", "gd", "a delta is being made")
-	hq.where("app/web:2", "gd", func(w view.Site) error {
+	hq.requireWhy("app/web:2", "gd", "a delta is being made")
+	hq.waitRefStatus("app/web:2", "gd", func(w view.Site) error {
 		if w.BytesLeft == 0 || w.BytesLeft > mib/4 {
 			return fmt.Errorf("%d bytes are left", w.BytesLeft)
 		}
 		return nil
 	})
-	if gd.shows("app/web:2", digest); sum(wholeBytes, gd) > 1000 {
-		t.Errorf("%v bytes came whole", sum(wholeBytes, gd))
+	if gd.waitServes("app/web:2", digest); sumMetric(wholeBytes, gd) > 1000 {
+		t.Errorf("%v bytes came whole", sumMetric(wholeBytes, gd))
 	}
 
 	hq.stopLink("hq/gd")
@@ -291,20 +291,20 @@ func testDeltaMadeAhead(t *testing.T) {
 	hq, below := sites["hq"], []*site{sites["gd"], sites["hn"]}
 	for version := 1; version <= 2; version++ {
 		ref := fmt.Sprint("app/web:", version)
-		hq.quiet(ref, hq.push(ref, appImage(version)))
+		hq.waitDeliveredEverywhere(ref, hq.push(ref, appImage(version)))
 	}
 	for _, s := range below {
 		s.kill()
 	}
 	digest := hq.push("app/web:3", appImage(3))
-	if time.Sleep(5 * time.Second); sum(deltasMade, hq) != 2 {
-		t.Errorf("headquarters has made %v deltas before anybody asked for the second", sum(deltasMade, hq))
+	if time.Sleep(5 * time.Second); sumMetric(deltasMade, hq) != 2 {
+		t.Errorf("headquarters has made %v deltas before anybody asked for the second", sumMetric(deltasMade, hq))
 	}
 	for _, s := range below {
 		s.start()
-		s.shows("app/web:3", digest)
+		s.waitServes("app/web:3", digest)
 	}
-	if sum(deltasMade, hq) != 2 || sum(layersRebuilt, below...) != 2 {
-		t.Errorf("%v deltas were made, and %v layers rebuilt", sum(deltasMade, hq), sum(layersRebuilt, below...))
+	if sumMetric(deltasMade, hq) != 2 || sumMetric(layersRebuilt, below...) != 2 {
+		t.Errorf("%v deltas were made, and %v layers rebuilt", sumMetric(deltasMade, hq), sumMetric(layersRebuilt, below...))
 	}
 }

@@ -32,14 +32,14 @@ func testDelta(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"},
 		spec{name: "sz", group: "hq/gd/sz"}, spec{name: "fs", group: "hq/gd/fs", extra: "delta: never\n"})
 	hq, sz, gd := sites["hq"], sites["sz"], []*site{sites["gd-a"], sites["gd-b"]}
-	toGD, toSZ, toFS := hq.thin("hq", "hq/gd"), hq.thin("hq/gd", "hq/gd/sz"), hq.thin("hq/gd", "hq/gd/fs")
+	toGD, toSZ, toFS := hq.throttleLink("hq", "hq/gd"), hq.throttleLink("hq/gd", "hq/gd/sz"), hq.throttleLink("hq/gd", "hq/gd/fs")
 	layer := int64(len(appLayer(1)))
 	update := func(ref string, version int) (down []int64) {
 		t.Helper()
 		before := []int64{toGD.Bytes(), toSZ.Bytes(), toFS.Bytes()}
 		digest := hq.push(ref, appImage(version))
 		for _, s := range sites {
-			s.shows(ref, digest)
+			s.waitServes(ref, digest)
 		}
 		time.Sleep(time.Second)
 		return []int64{toGD.Bytes() - before[0], toSZ.Bytes() - before[1], toFS.Bytes() - before[2]}
@@ -48,28 +48,28 @@ func testDelta(t *testing.T) {
 	if down := update("app/web:2", 2); down[0] > layer/12 || down[1] > layer/12 || down[2] < layer || down[2] > layer+chatter {
 		t.Errorf("the links carried %v bytes for a layer of %d", down, layer)
 	}
-	if sum(deltasMade, hq) != 1 || sum(deltasMade, gd...) != 0 || sum(layersRebuilt, gd...) != 1 || sum(layersRebuilt, sz) != 1 {
-		t.Errorf("made: %v and %v; rebuilt: %v and %v", sum(deltasMade, hq), sum(deltasMade, gd...), sum(layersRebuilt, gd...),
-			sum(layersRebuilt, sz))
+	if sumMetric(deltasMade, hq) != 1 || sumMetric(deltasMade, gd...) != 0 || sumMetric(layersRebuilt, gd...) != 1 || sumMetric(layersRebuilt, sz) != 1 {
+		t.Errorf("made: %v and %v; rebuilt: %v and %v", sumMetric(deltasMade, hq), sumMetric(deltasMade, gd...), sumMetric(layersRebuilt, gd...),
+			sumMetric(layersRebuilt, sz))
 	}
-	size := sum(`fanout_transfer_link_bytes_total{reason="delta"}`, sz)
-	if saved := sum(`fanout_delivery_saved_bytes_total{how="delta"}`, sz); size == 0 || int(saved+size) != len(appLayer(2)) {
+	size := sumMetric(`fanout_transfer_link_bytes_total{reason="delta"}`, sz)
+	if saved := sumMetric(`fanout_delivery_saved_bytes_total{how="delta"}`, sz); size == 0 || int(saved+size) != len(appLayer(2)) {
 		t.Errorf("a delta of %v bytes has saved %v", size, saved)
 	}
 
 	sz.kill()
 	for version := 3; version < 6; version++ {
 		digest := hq.push("app/web:2", appImage(version))
-		sites["fs"].shows("app/web:2", digest)
+		sites["fs"].waitServes("app/web:2", digest)
 	}
 	time.Sleep(5 * time.Second)
 	before := toSZ.Bytes()
 	sz.settings += "delta: always\n" // or else it would measure its link with this small layer, since it has crashed
 	sz.start()
-	sz.shows("app/web:2", appImage(5).Manifest.Digest)
-	if sum(deltasMade, gd...) != 1 || sum(layersRebuilt, sz) != 1 {
-		t.Errorf("the province made %v deltas, and the city rebuilt %v layers with %d bytes", sum(deltasMade, gd...),
-			sum(layersRebuilt, sz), toSZ.Bytes()-before)
+	sz.waitServes("app/web:2", appImage(5).Manifest.Digest)
+	if sumMetric(deltasMade, gd...) != 1 || sumMetric(layersRebuilt, sz) != 1 {
+		t.Errorf("the province made %v deltas, and the city rebuilt %v layers with %d bytes", sumMetric(deltasMade, gd...),
+			sumMetric(layersRebuilt, sz), toSZ.Bytes()-before)
 	}
 }
 
@@ -92,18 +92,18 @@ func TestDelta_Decision(t *testing.T) {
 				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: c.province},
 					spec{name: "sz", group: "hq/gd/sz", extra: c.city})
 				hq, sz := sites["hq"], sites["sz"]
-				if hq.thin("hq/gd", "hq/gd/sz"); !c.fast {
-					hq.thin("hq", "hq/gd")
+				if hq.throttleLink("hq/gd", "hq/gd/sz"); !c.fast {
+					hq.throttleLink("hq", "hq/gd")
 				}
 				layer := registrytest.Bytes(1, 3*mib/2)
-				sz.shows("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, layer)))
+				sz.waitServes("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, layer)))
 				time.Sleep(time.Second) // until the province has it, too
 				digest := hq.push("app/web:2", registrytest.NewImage(2, append([]byte("new"), layer...)))
-				if sz.shows("app/web:2", digest); c.province != witness {
-					sites["gd"].shows("app/web:2", digest) // it may be later than the city
+				if sz.waitServes("app/web:2", digest); c.province != witness {
+					sites["gd"].waitServes("app/web:2", digest) // it may be later than the city
 				}
-				if got := sum(layersRebuilt, sites["gd"]); got != c.rebuilt || sum(layersRebuilt, sz) != 1 {
-					t.Errorf("the province rebuilt %v layers, and the city %v", got, sum(layersRebuilt, sz))
+				if got := sumMetric(layersRebuilt, sites["gd"]); got != c.rebuilt || sumMetric(layersRebuilt, sz) != 1 {
+					t.Errorf("the province rebuilt %v layers, and the city %v", got, sumMetric(layersRebuilt, sz))
 				}
 			})
 		})
@@ -116,11 +116,11 @@ func TestDelta_UnlikeStart(t *testing.T) { inWorld(t, testDeltaUnlikeStart) }
 func testDeltaUnlikeStart(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
 	hq, gd, old := sites["hq"], sites["gd"], registrytest.Bytes(1, 3*mib)
-	down := hq.thin("hq", "hq/gd")
-	gd.shows("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, old)))
+	down := hq.throttleLink("hq", "hq/gd")
+	gd.waitServes("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, old)))
 	time.Sleep(time.Second)
 	before := down.Bytes()
-	gd.shows("app/web:2", hq.push("app/web:2", registrytest.NewImage(2, append(registrytest.Bytes(2, mib), old...))))
+	gd.waitServes("app/web:2", hq.push("app/web:2", registrytest.NewImage(2, append(registrytest.Bytes(2, mib), old...))))
 	if n := down.Bytes() - before; n > 3*mib/2 {
 		t.Errorf("the link carried %d bytes", n)
 	}
@@ -133,14 +133,14 @@ func testDeltaParentAway(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: witness},
 		spec{name: "fs", group: "hq/gd/fs", extra: "delta: never\n"}, spec{name: "sz", group: "hq/gd/sz", extra: "delta: always\n"})
 	hq, sz := sites["hq"], sites["sz"]
-	sz.shows("app/web:1", hq.push("app/web:1", appImage(1)))
+	sz.waitServes("app/web:1", hq.push("app/web:1", appImage(1)))
 	time.Sleep(time.Second)
 	sz.kill()
 	digest := hq.push("app/web:2", appImage(2))
-	sites["fs"].shows("app/web:2", digest)
+	sites["fs"].waitServes("app/web:2", digest)
 	hq.kill()
 	sz.start()
-	sz.shows("app/web:2", digest)
+	sz.waitServes("app/web:2", digest)
 }
 
 // TestDelta_PinsAndPurge: a pinned image is a base, and a purge removes the deltas to its layers from the spools.
@@ -149,17 +149,17 @@ func TestDelta_PinsAndPurge(t *testing.T) { inWorld(t, testDeltaPinsAndPurge) }
 func testDeltaPinsAndPurge(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "delta: always\n"})
 	hq, gd := sites["hq"], sites["gd"]
-	_, err := hq.publishes(&adminv1.PublishRequest{Ref: "app/web@" + hq.pushByDigest("app/web", appImage(1))})
+	_, err := hq.publish(&adminv1.PublishRequest{Ref: "app/web@" + hq.pushByDigest("app/web", appImage(1))})
 	must(t, err)
 	time.Sleep(5 * time.Second)
-	gd.shows("app/web:2", hq.push("app/web:2", appImage(2)))
+	gd.waitServes("app/web:2", hq.push("app/web:2", appImage(2)))
 	time.Sleep(time.Second)
 	spooled := func() int {
 		files, _ := filepath.Glob(filepath.Join(hq.dir, "data/store/spool/blobs/*"))
 		return len(files)
 	}
-	if sum(layersRebuilt, gd) != 1 || spooled() != 1 {
-		t.Fatalf("%v layers were rebuilt, and headquarters has %d blobs in its spool", sum(layersRebuilt, gd), spooled())
+	if sumMetric(layersRebuilt, gd) != 1 || spooled() != 1 {
+		t.Fatalf("%v layers were rebuilt, and headquarters has %d blobs in its spool", sumMetric(layersRebuilt, gd), spooled())
 	}
 	hq.purge("app/web:2")
 	if time.Sleep(10 * time.Second); spooled() != 0 {
@@ -176,16 +176,16 @@ func TestDelta_SlowEnds(t *testing.T) {
 				inWorld(t, func(t *testing.T) {
 					sites := start(t, spec{name: "hq", group: "hq", fake: true}, spec{name: "gd", group: "hq/gd", fake: true})
 					hq, gd, old := sites["hq"], sites["gd"], registrytest.Bytes(1, mib)
-					hq.thin("hq", "hq/gd")
+					hq.throttleLink("hq", "hq/gd")
 					publish := func(ref string, layer []byte) {
 						digest := hq.push(ref, registrytest.NewImage(1, layer))
-						_, err := hq.publishes(&adminv1.PublishRequest{Ref: ref, Urgent: urgent})
+						_, err := hq.publish(&adminv1.PublishRequest{Ref: ref, Urgent: urgent})
 						must(t, err)
 						within(t, 10*time.Minute, "the province has "+ref, func() error {
 							_, err := gd.registry.Resolve(t.Context(), "app/web", ref[len("app/web:"):])
 							return err
 						})
-						gd.shows(ref, digest)
+						gd.waitServes(ref, digest)
 						time.Sleep(time.Second)
 					}
 					publish("app/web:1", old)
@@ -237,7 +237,7 @@ func TestDelta_Faults(t *testing.T) {
 				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: always},
 					spec{name: "sz", group: "hq/gd/sz", extra: always})
 				hq, gd := sites["hq"], sites["gd"]
-				hq.quiet("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, old)))
+				hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, old)))
 				link := hq.world.Link("hq", "hq/gd")
 				link.Shape(thinLink, time.Second/4)
 				before, digest := link.Forward.Bytes(), hq.push("app/web:2", registrytest.NewImage(2, next))
@@ -250,10 +250,10 @@ func TestDelta_Faults(t *testing.T) {
 				if c.during != nil {
 					c.during(hq, gd)
 				}
-				gd.shows("app/web:2", digest)
-				sites["sz"].shows("app/web:2", digest)
-				if n := link.Forward.Bytes() - before; sum(layersFailed, gd) != c.failed || c.failed == 0 && n > 7*mib/4 {
-					t.Errorf("%v deltas failed, and the link carried %d bytes", sum(layersFailed, gd), n)
+				gd.waitServes("app/web:2", digest)
+				sites["sz"].waitServes("app/web:2", digest)
+				if n := link.Forward.Bytes() - before; sumMetric(layersFailed, gd) != c.failed || c.failed == 0 && n > 7*mib/4 {
+					t.Errorf("%v deltas failed, and the link carried %d bytes", sumMetric(layersFailed, gd), n)
 				}
 			})
 		})
@@ -270,7 +270,7 @@ func testDeltaReach(t *testing.T) {
 	other := hq.push("app/other:1", appImage(4))
 	hq.push("app/web:1", appImage(1))
 	root := hq.push("app/web:2", appImage(2))
-	gd.shows("app/web:2", root)
+	gd.waitServes("app/web:2", root)
 	conn, err := grpc.NewClient("passthrough:///"+hq.host.Addr(7401), grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			return gd.host.Env().Dial(ctx, "tcp", addr)
@@ -329,7 +329,7 @@ func TestDelta_SlowParent(t *testing.T) {
 				hq, gd, old := sites["hq"], sites["gd"], registrytest.Bytes(1, 10*mib)
 				link := hq.world.Link("hq", "hq/gd")
 				link.Shape(c.mbit*1e6/8, 10*time.Millisecond)
-				gd.shows("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, old)))
+				gd.waitServes("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, old)))
 				if c.unmeasured {
 					gd.agent.sites.Fetcher.SetMeasurement(0, 0)
 				}
@@ -344,7 +344,7 @@ func TestDelta_SlowParent(t *testing.T) {
 				before := link.Forward.Bytes()
 				digest := hq.push("app/web:2", registrytest.NewImage(2, layer))
 				time.Sleep(5 * c.sketch)
-				gd.shows("app/web:2", digest)
+				gd.waitServes("app/web:2", digest)
 				if carried := link.Forward.Bytes() - before; carried > c.most {
 					t.Errorf("the link carried %d bytes, want at most %d", carried, c.most)
 				}
@@ -361,15 +361,15 @@ func testDeltaRaisedToUrgent(t *testing.T) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", fake: true})
 	hq, gd, old := sites["hq"], sites["gd"], registrytest.Bytes(1, 2*mib)
 	hq.applyBudget("{groups: [hq/gd], urgentExceeds: true, link: [{rate: 2Mbps}]}", gd)
-	gd.shows("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, old)))
+	gd.waitServes("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, old)))
 	time.Sleep(5 * time.Second)
 	gd.hangOn(old)
 	digest := hq.push("app/web:2", registrytest.NewImage(2, append([]byte("new"), old...)))
 	time.Sleep(3 * time.Second)
-	_, err := hq.publishes(&adminv1.PublishRequest{Ref: "app/web:2", Urgent: true})
+	_, err := hq.publish(&adminv1.PublishRequest{Ref: "app/web:2", Urgent: true})
 	must(t, err)
 	began := time.Now()
-	gd.shows("app/web:2", digest)
+	gd.waitServes("app/web:2", digest)
 	if took := time.Since(began); took > 2*time.Second {
 		t.Errorf("the urgent image took %v", took)
 	}

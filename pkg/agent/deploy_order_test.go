@@ -31,8 +31,8 @@ func changesLive(r *http.Request, name string) bool {
 func newShop(t *testing.T) *shop {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
 	s := &shop{hq: sites["hq-a"], gd: sites["gd-a"]}
-	s.hq.stage()
-	s.hq.treeSays("gd-a", "synced")
+	s.hq.setStagedPolicy()
+	s.hq.waitSiteState("gd-a", "synced")
 	s.gd.faulty.OnMove(func(ref, _ string) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -84,7 +84,7 @@ func (s *shop) released() startedRollout {
 	s.hq.t.Helper()
 	p := s.release("web")
 	s.expect("web", "deploy")
-	p.ends("succeeded")
+	p.waitEnded("succeeded")
 	return p
 }
 
@@ -159,15 +159,15 @@ func TestDeployOrder(t *testing.T) {
 		},
 		"away for two releases": func(s *shop) {
 			s.away(func() {
-				s.release("web").ends("succeeded")
-				s.release().ends("succeeded")
+				s.release("web").waitEnded("succeeded")
+				s.release().waitEnded("succeeded")
 			})
 			s.expect("web", "deploy")
 		},
 		"away for rollbacks": func(s *shop) {
 			first, second := s.released(), s.released()
 			for _, p := range []startedRollout{second, first} {
-				s.away(func() { s.rollBack(p); p.ends("rolled-back") })
+				s.away(func() { s.rollBack(p); p.waitEnded("rolled-back") })
 				s.expect("deploy", "web")
 			}
 		},

@@ -17,15 +17,15 @@ func TestTagWithDigest(t *testing.T) {
 		sites := start(t, spec{name: "a", group: "hq"}, spec{name: "b", group: "hq"}, spec{name: "p", group: "hq/p"})
 		a, b, p := sites["a"], sites["b"], sites["p"]
 		other := a.push("app/web:1", image(100, 1))
-		a.quiet("app/web:1", other)
+		a.waitDeliveredEverywhere("app/web:1", other)
 
 		// An older fanoutctl sends it as ref.
 		for _, req := range []*adminv1.PublishRequest{{Ref: "app/web:2@"}, {ExactRef: "registry:5000/app/web:2@"}} {
 			publish := func(digest string) ([]*adminv1.PublishResponse, error) {
 				if req.GetRef() != "" {
-					return a.publishes(&adminv1.PublishRequest{Ref: req.GetRef() + digest, Wait: true})
+					return a.publish(&adminv1.PublishRequest{Ref: req.GetRef() + digest, Wait: true})
 				}
-				return a.publishes(&adminv1.PublishRequest{ExactRef: req.GetExactRef() + digest, Wait: true})
+				return a.publish(&adminv1.PublishRequest{ExactRef: req.GetExactRef() + digest, Wait: true})
 			}
 			digest := b.push("app/web:2", image(100, 1))
 			all, err := publish(digest)
@@ -33,21 +33,21 @@ func TestTagWithDigest(t *testing.T) {
 				t.Fatalf("%v: got %v, %v", req, all, err)
 			}
 			_, err = publish(other)
-			isCode(t, "another digest", err, codes.FailedPrecondition)
-			must(t, says(err.Error(), other[:19], digest[:19]))
+			requireCode(t, "another digest", err, codes.FailedPrecondition)
+			must(t, checkContains(err.Error(), other[:19], digest[:19]))
 		}
-		a.hasPins()
+		a.requirePins()
 
-		_, err := a.publishes(&adminv1.PublishRequest{Ref: "app/web:2@" + other, PinFor: durationpb.New(time.Hour)})
+		_, err := a.publish(&adminv1.PublishRequest{Ref: "app/web:2@" + other, PinFor: durationpb.New(time.Hour)})
 		must(t, err)
-		a.hasPins(other)
+		a.requirePins(other)
 
 		for range 2 {
 			_, err = a.admin.Unpublish(t.Context(), &adminv1.UnpublishRequest{Ref: "app/web:1@" + other})
 			must(t, err)
 		}
 		_, err = a.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: "app/web:1@" + image(100, 1).Manifest.Digest})
-		isCode(t, "the undo of another digest", err, codes.FailedPrecondition)
+		requireCode(t, "the undo of another digest", err, codes.FailedPrecondition)
 		_, err = a.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: "app/web:1@" + other})
 		must(t, err)
 
@@ -58,11 +58,11 @@ func TestTagWithDigest(t *testing.T) {
 		must(t, err)
 		_, err = stream.Recv()
 		must(t, err)
-		b.shows("app/web:3", digest)
-		b.shows("app/web:3", a.push("app/web:3", image(100, 1)))
+		b.waitServes("app/web:3", digest)
+		b.waitServes("app/web:3", a.push("app/web:3", image(100, 1)))
 		p.start()
 		_, err = receiveAll[adminv1.PublishResponse](stream, nil)
-		isCode(t, "a digest that was replaced", err, codes.Aborted)
+		requireCode(t, "a digest that was replaced", err, codes.Aborted)
 	})
 }
 
@@ -72,12 +72,12 @@ func TestPins_UnderOtherNames(t *testing.T) {
 		hq := start(t, spec{name: "hq", group: "hq"})["hq"]
 		web, part := image(100, 1), image(100, 1)
 		for _, ref := range []string{"dev/web:1", "prod/web:1"} {
-			hq.quiet(ref, hq.push(ref, web))
+			hq.waitDeliveredEverywhere(ref, hq.push(ref, web))
 		}
-		hq.quiet("prod/web:1", hq.push("prod/web:1", image(100, 1))) // pods still run the image before
+		hq.waitDeliveredEverywhere("prod/web:1", hq.push("prod/web:1", image(100, 1))) // pods still run the image before
 		hq.pushByDigest("base/nginx", part)
 		index := hq.pushIndex("base/nginx", "1", part.Manifest)
-		hq.quiet("base/nginx:1", index)
+		hq.waitDeliveredEverywhere("base/nginx:1", index)
 		hq.pushByDigest("ops/web", web) // the catalog does not know that
 
 		digest := web.Manifest.Digest
@@ -91,7 +91,7 @@ func TestPins_UnderOtherNames(t *testing.T) {
 				"unchanged " + pinTag("prod/web", digest)}},
 			{"dev/web@" + image(100, 1).Manifest.Digest, []string{"skipped "}},
 		} {
-			all, err := hq.publishes(&adminv1.PublishRequest{ImageIds: []string{c.id}})
+			all, err := hq.publish(&adminv1.PublishRequest{ImageIds: []string{c.id}})
 			must(t, err)
 			var got []string
 			for _, r := range all[:len(all)-1] {

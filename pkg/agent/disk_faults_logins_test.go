@@ -43,7 +43,7 @@ func testDamageLoginsStillApply(t *testing.T) {
 	valid, revoked := user("valid"), user("revoked")
 	sites := start(t, secured("hq-a", "hq", ""), secured("c", "hq/c", ", auth: {htpasswd: "+dir+"/users}"))
 	hq, city := sites["hq-a"], sites["c"]
-	hq.quiet("app/web:1", hq.push("app/web:1", image(1<<10, 1)))
+	hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", image(1<<10, 1)))
 	_, err = hq.admin.Revoke(t.Context(), &adminv1.RevokeRequest{User: "revoked"})
 	must(t, err)
 
@@ -59,7 +59,7 @@ func testDamageLoginsStillApply(t *testing.T) {
 	until(t, "the city knows the revocation", onlyValidPulls)
 	tick(t)
 	city.kill()
-	city.damage("raft/raft.db", "empty")
+	city.damageFile("raft/raft.db", "empty")
 	hq.linkTo(city).Cut()
 	city.start()
 	members := func(conf *tls.Config) error {
@@ -67,7 +67,7 @@ func testDamageLoginsStillApply(t *testing.T) {
 		return err
 	}
 	city.member(leadsGroup) // the socket answers
-	must(t, says(fmt.Sprint(members(revoked)), "has not received the roles"))
+	must(t, checkContains(fmt.Sprint(members(revoked)), "has not received the roles"))
 	if !onlyValidPulls() {
 		t.Error("the registry does not go by the last known roles")
 	}
@@ -78,8 +78,8 @@ func testDamageLoginsStillApply(t *testing.T) {
 	time.Sleep(10 * time.Minute)
 	city.stop()
 	city.start()
-	city.notReady("certificate")
-	if must(t, says(city.log.String(), "the certificate is not valid")); !onlyValidPulls() {
+	city.waitNotReady("certificate")
+	if must(t, checkContains(city.log.String(), "the certificate is not valid")); !onlyValidPulls() {
 		t.Error("the registry does not serve with a certificate that has ended")
 	}
 }

@@ -22,7 +22,7 @@ func TestDamage_EachFileOfACity(t *testing.T) {
 		subtestInWorld(t, harm, func(t *testing.T) {
 			hq, city := new(disk).startPair(t)
 			last := hq.push("app/web:live", image(1<<10, 1))
-			city.shows("app/web:live", last)
+			city.waitServes("app/web:live", last)
 			time.Sleep(10 * time.Second)
 			var names []string
 			must(t, fs.WalkDir(os.DirFS(city.dir+"/data"), ".", func(name string, e fs.DirEntry, err error) error {
@@ -33,27 +33,27 @@ func TestDamage_EachFileOfACity(t *testing.T) {
 				}
 				return err
 			}))
-			must(t, says(fmt.Sprint(names), "raft.db", "meta.db", "cache.db", "calls.log", "servers.json"))
+			must(t, checkContains(fmt.Sprint(names), "raft.db", "meta.db", "cache.db", "calls.log", "servers.json"))
 			for _, name := range names {
 				t.Log(name)
 				path := filepath.Join(city.dir, "data", name)
 				running, _ := os.ReadFile(path)
 				city.kill()
 				_ = atomicfile.Create(path, running, 0o600) // a stop removes some files
-				city.damage(name, harm)
+				city.damageFile(name, harm)
 				hq.linkTo(city).Cut()
 				city.start()
-				city.shows("app/web:live", last)
+				city.waitServes("app/web:live", last)
 				hq.linkTo(city).Heal()
 				last = hq.push("app/web:live", image(1<<10, 1))
-				city.shows("app/web:live", last)
-				hq.treeSays("c", "synced")
+				city.waitServes("app/web:live", last)
+				hq.waitSiteState("c", "synced")
 			}
 			for _, name := range []string{"raft/raft.db", "store/meta.db"} {
 				_, err := os.Stat(filepath.Join(city.dir, "data", name+".damaged"))
 				must(t, err)
 			}
-			must(t, says(city.log.String(), "the raft log was moved aside", "meta.db was moved aside"))
+			must(t, checkContains(city.log.String(), "the raft log was moved aside", "meta.db was moved aside"))
 		})
 	}
 }
@@ -66,11 +66,11 @@ func TestDamage_VoterReturnsAsANewServer(t *testing.T) {
 		old := b.member(func(m *adminv1.MemberInfo) bool { return m.GetSite() == "hq-a" }).GetId()
 		time.Sleep(10 * time.Second)
 		a.kill()
-		a.damage("raft/raft.db", "empty")
+		a.damageFile("raft/raft.db", "empty")
 		a.settings = regexp.MustCompile(`, hq-[bc]: "[^"]*"`).ReplaceAllString(a.settings, "")
 		a.start()
 		b.member(func(m *adminv1.MemberInfo) bool { return m.GetSite() == "hq-a" && m.GetVoter() && m.GetId() != old })
-		a.shows("app/web:1", b.push("app/web:1", image(1<<10, 1)))
+		a.waitServes("app/web:1", b.push("app/web:1", image(1<<10, 1)))
 	})
 }
 
@@ -78,13 +78,13 @@ func TestDamage_LoneHeadquartersLosesItsStore(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		hq, city := new(disk).startPair(t)
 		one := hq.push("app/web:1", image(1<<10, 1))
-		city.shows("app/web:1", one)
+		city.waitServes("app/web:1", one)
 		hq.kill()
-		hq.damage("store/meta.db", "zeros")
+		hq.damageFile("store/meta.db", "zeros")
 		hq.start()
-		hq.ready()
-		city.shows("app/web:2", hq.push("app/web:2", image(1<<10, 1)))
-		hq.quiet("app/web:1", one)
+		hq.waitReady()
+		city.waitServes("app/web:2", hq.push("app/web:2", image(1<<10, 1)))
+		hq.waitDeliveredEverywhere("app/web:1", one)
 	})
 }
 
@@ -94,25 +94,25 @@ func TestDamage_GroupNeedsTheLog(t *testing.T) {
 		sites := start(t, append(new(disk).specs("hq", "hq-a"), new(disk).specs("hq/gd", "gd-a", "gd-b")...)...)
 		hq, gd := sites["hq-a"], sites["gd-a"]
 		one := hq.push("app/web:1", image(1<<10, 1))
-		hq.quiet("app/web:1", one)
+		hq.waitDeliveredEverywhere("app/web:1", one)
 		waits := func(s *site) {
 			s.kill()
-			s.damage("raft/raft.db", "zeros")
+			s.damageFile("raft/raft.db", "zeros")
 			s.start()
-			s.notReady("can't do without it", "Damaged files")
-			s.shows("app/web:1", one)
+			s.waitNotReady("can't do without it", "Damaged files")
+			s.waitServes("app/web:1", one)
 			_, err := os.Stat(s.dir + "/data/raft/raft.db")
 			must(t, err)
 		}
 		waits(gd)
-		hq.treeSays("gd-a", "unreachable", "the raft log of gd-a is damaged")
+		hq.waitSiteState("gd-a", "unreachable", "the raft log of gd-a is damaged")
 		for _, s := range []*site{gd, sites["gd-b"]} {
 			s.stop()
 			must(t, errors.Join(os.RemoveAll(s.dir+"/data/raft"), os.RemoveAll(s.dir+"/data/store")))
 		}
 		gd.start()
 		sites["gd-b"].start()
-		hq.quiet("app/web:2", hq.push("app/web:2", image(1<<10, 1)))
+		hq.waitDeliveredEverywhere("app/web:2", hq.push("app/web:2", image(1<<10, 1)))
 		waits(hq)
 	})
 }
@@ -122,33 +122,33 @@ func TestDisk_FullAtTheStart(t *testing.T) {
 		var d disk
 		hq, city := d.startPair(t)
 		one := hq.push("app/web:1", image(1<<10, 1))
-		city.shows("app/web:1", one)
+		city.waitServes("app/web:1", one)
 		city.stop()
 		d.set(func(site, _ string) error { return map[string]error{"c": syscall.ENOSPC}[site] })
 		city.start()
 		two := hq.push("app/web:2", image(1<<10, 1))
 
 		const full = "the disk of the agent is full"
-		city.shows("app/web:1", one)
-		city.notReady(full)
+		city.waitServes("app/web:1", one)
+		city.waitNotReady(full)
 		_, err := city.get("/healthz")
 		must(t, err)
-		hq.treeSays("c", "unreachable", full)
+		hq.waitSiteState("c", "unreachable", full)
 		eventually(t, "doctor names the disk", func() error {
 			stream, err := city.admin.Doctor(t.Context(), &adminv1.DoctorRequest{})
 			if err != nil {
 				return err
 			}
 			resp, err := stream.Recv()
-			return errors.Join(err, says(resp.String(), full, "free space on"))
+			return errors.Join(err, checkContains(resp.String(), full, "free space on"))
 		})
 		if time.Sleep(time.Minute); strings.Count(city.log.String(), full) != 1 {
 			t.Errorf("the log does not name the disk once: %s", city.log.String())
 		}
 
 		d.set(nil)
-		city.shows("app/web:2", two)
-		hq.treeSays("c", "synced")
+		city.waitServes("app/web:2", two)
+		hq.waitSiteState("c", "synced")
 	})
 }
 
@@ -167,11 +167,11 @@ func TestDisk_OfTheRootHangs(t *testing.T) {
 			return nil
 		})
 		one := other.push("app/web:1", image(1<<10, 1))
-		sites["c"].shows("app/web:1", one)
-		root.notReady("disk")
-		other.treeSays(root.name, "unreachable", "the disk of the agent fails")
+		sites["c"].waitServes("app/web:1", one)
+		root.waitNotReady("disk")
+		other.waitSiteState(root.name, "unreachable", "the disk of the agent fails")
 		answer()
-		other.quiet("app/web:1", one)
-		root.ready()
+		other.waitDeliveredEverywhere("app/web:1", one)
+		root.waitReady()
 	})
 }

@@ -42,7 +42,7 @@ func TestRights_NoCatalog(t *testing.T) { inWorld(t, testRightsNoCatalog) }
 func testRightsNoCatalog(t *testing.T) {
 	gates := map[string]*gate{"hq": newGate(t, embeddedRegistry(t)), "hq/gd": newGate(t, embeddedRegistry(t))}
 	for _, g := range gates {
-		g.refuses(func(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, "/v2/_catalog") })
+		g.refuseRequests(func(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, "/v2/_catalog") })
 	}
 	tree := runTree(t, gates, "hq", "hq/gd")
 	listing := func(a *live) (found diagnose.Check) {

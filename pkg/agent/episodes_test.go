@@ -76,12 +76,12 @@ func TestEpisodes_TheLeaderDies(t *testing.T) {
 		sites := start(t, spec{name: "a", group: "hq"}, spec{name: "b", group: "hq"}, spec{name: "c", group: "hq"},
 			spec{name: "gd", group: "hq/gd"}, spec{name: "hn", group: "hq/hn"})
 		a, b, c := sites["a"], sites["b"], sites["c"]
-		stepByStep(a.lead, sites["gd"].kill, a.kill, a.start)
+		stepByStep(a.becomeRoot, sites["gd"].kill, a.kill, a.start)
 		want := []string{"unreachable:hq/gd:gd x1 [] open", "unreachable:hq:a x1 []"}
 		for _, s := range []*site{a, b, c} {
 			historyIs(t, s.admin, "", want...)
 		}
-		if n := b.warnings("MemberLost") + c.warnings("MemberLost"); n != 1 {
+		if n := b.countEvents("MemberLost") + c.countEvents("MemberLost"); n != 1 {
 			t.Errorf("the agents' own events have the loss %d times", n)
 		}
 		stepByStep(func() { b.kill(); c.kill() })
@@ -91,7 +91,7 @@ func TestEpisodes_TheLeaderDies(t *testing.T) {
 
 func TestEpisodes_AGroupJoins(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
-		sites := lay(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
+		sites := prepareSites(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
 		hq := sites["hq"]
 		stepByStep(hq.start, sites["gd"].start, func() { hq.kill(); hq.start() })
 		r, err := hq.admin.Episodes(t.Context(), &adminv1.EpisodesRequest{})
@@ -163,7 +163,7 @@ func TestEpisodes_WithinTheRole(t *testing.T) {
 				}}})
 			return err
 		})
-		f.delivers("app/web:1")
+		f.pushAndWait("app/web:1")
 		stepByStep(f.sites["gd-a"].stop, f.sites["hn-a"].stop)
 		user, err := identity.Load(f.issue(identity.ID{User: "ann"}, time.Hour), nil)
 		must(t, err)

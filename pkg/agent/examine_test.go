@@ -85,7 +85,7 @@ func TestExamine_FromAboveWithinTheRole(t *testing.T) {
 				}}})
 			return err
 		})
-		f.delivers("app/web:1")
+		f.pushAndWait("app/web:1")
 		time.Sleep(time.Minute)
 		users := map[string]identity.Files{
 			"ann": f.issue(identity.ID{User: "ann"}, time.Hour), "bob": f.issue(identity.ID{User: "bob"}, time.Hour),
@@ -112,7 +112,7 @@ func TestExamine_FromAboveWithinTheRole(t *testing.T) {
 			for _, site := range []string{"sz-a", "sz-b"} {
 				files, err := bugReportOf(t, bob, site)
 				must(t, err)
-				must(t, says(files["versions.txt"], "site: "+site))
+				must(t, checkContains(files["versions.txt"], "site: "+site))
 				denied(bugReportOf(t, ann, site))
 			}
 			for _, other := range []string{"", "hq-a", "gd-a", "gd", "nowhere"} {
@@ -127,13 +127,13 @@ func TestExamine_SaysWhereTheRouteEnds(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"})
 		hq := sites["hq-a"]
-		hq.treeSays("sz-a", "synced")
+		hq.waitSiteState("sz-a", "synced")
 		bothSay := func(site string, words ...string) {
 			t.Helper()
 			_, err := examined(t, hq.admin, site)
-			must(t, says(fmt.Sprint(err), words...))
+			must(t, checkContains(fmt.Sprint(err), words...))
 			_, err = bugReportOf(t, hq.admin, site)
-			must(t, says(fmt.Sprint(err), words...))
+			must(t, checkContains(fmt.Sprint(err), words...))
 		}
 		bothSay("sz-b", "NotFound", "sz-a")
 		sites["sz-a"].linkTo(sites["gd-a"]).Silence()
@@ -175,7 +175,7 @@ rollouts: {checks: ["https://metrics.example"], logins: [{url: "https://metrics.
 				return url.Parse("http://ann:hush-proxy@proxy.example")
 			}
 		}})["hq-a"]
-		hq.treeSays("hq-a", "synced")
+		hq.waitSiteState("hq-a", "synced")
 
 		must(t, os.WriteFile(hq.dir+"/password", []byte("hush-registry"), 0o600))
 		hq.faulty.SetPassword("hush-registry")

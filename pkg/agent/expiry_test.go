@@ -20,44 +20,44 @@ func TestExpiry_SitesKeepWhatHeadquartersDeletes(t *testing.T) {
 			spec{name: "c", group: "hq/p/c", fake: true, extra: quickSweeps})
 		a, b, p, c := sites["a"], sites["b"], sites["p"], sites["c"]
 		one, two := image(100, 1), image(100, 1)
-		a.quiet("app/web:1", a.push("app/web:1", one))
-		a.quiet("app/web:2", a.push("app/web:2", two))
+		a.waitDeliveredEverywhere("app/web:1", a.push("app/web:1", one))
+		a.waitDeliveredEverywhere("app/web:2", a.push("app/web:2", two))
 
-		a.retain("app/web:1", "app/web:2")
-		a.where("app/web:1", "a", inState("expired", "other sites still get"))
+		a.deleteByRetention("app/web:1", "app/web:2")
+		a.waitRefStatus("app/web:1", "a", inState("expired", "other sites still get"))
 		time.Sleep(20 * time.Second)
-		a.record("app/web:1", "live")
-		a.treeSays("a", "synced")
-		must(t, a.gone("app/web:1"))
+		a.waitRecordState("app/web:1", "live")
+		a.waitSiteState("a", "synced")
+		must(t, a.checkGone("app/web:1"))
 
-		b.retain("app/web:1", "app/web:2")
-		c.record("app/web:1", "expired")
-		c.record("app/web:2", "expired")
-		p.retain("app/web:1", "app/web:2") // drift.deleted is repair
+		b.deleteByRetention("app/web:1", "app/web:2")
+		c.waitRecordState("app/web:1", "expired")
+		c.waitRecordState("app/web:2", "expired")
+		p.deleteByRetention("app/web:1", "app/web:2") // drift.deleted is repair
 		time.Sleep(25 * time.Second)
-		must(t, p.gone("app/web:1"))
-		a.where("app/web:1", "p", inState("expired", "headquarters has deleted"))
-		a.where("app/web:1", "c", inState("delivered"))
-		why, err := ask[view.Why](a, "why?ref=app/web:1&site=p")
-		must(t, errors.Join(err, says(why.Answer, "headquarters has deleted")))
+		must(t, p.checkGone("app/web:1"))
+		a.waitRefStatus("app/web:1", "p", inState("expired", "headquarters has deleted"))
+		a.waitRefStatus("app/web:1", "c", inState("delivered"))
+		why, err := getDocument[view.Why](a, "why?ref=app/web:1&site=p")
+		must(t, errors.Join(err, checkContains(why.Answer, "headquarters has deleted")))
 		for name := range sites {
-			a.treeSays(name, "synced")
+			a.waitSiteState(name, "synced")
 		}
 
 		_, err = a.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: "app/web:1"})
 		must(t, err)
-		a.quiet("app/web:1", one.Manifest.Digest)
+		a.waitDeliveredEverywhere("app/web:1", one.Manifest.Digest)
 		b.push("app/web:2", two)
-		a.record("app/web:2", "live")
-		a.quiet("app/web:2", two.Manifest.Digest)
+		a.waitRecordState("app/web:2", "live")
+		a.waitDeliveredEverywhere("app/web:2", two.Manifest.Digest)
 
 		for _, s := range []*site{a, b} {
-			s.retain("app/web:2")
+			s.deleteByRetention("app/web:2")
 		}
-		c.record("app/web:2", "expired")
+		c.waitRecordState("app/web:2", "expired")
 		_, err = a.admin.Unpublish(t.Context(), &adminv1.UnpublishRequest{Ref: "app/web:2"})
 		must(t, err)
-		eventually(t, "an unpublished image goes", func() error { return c.gone("app/web:2") })
+		eventually(t, "an unpublished image goes", func() error { return c.checkGone("app/web:2") })
 	})
 }
 
@@ -68,20 +68,20 @@ func TestExpiry_LiveReleaseIsHeldAndWipeIsFilled(t *testing.T) {
 			spec{name: "p", group: "hq/p", fake: true, extra: quickSweeps})
 		hq, p := sites["hq"], sites["p"]
 		first := hq.push("prod/web:1", image(100, 1)) // before the policy, so that it is the base
-		hq.quiet("prod/web:1", first)
-		hq.stage()
+		hq.waitDeliveredEverywhere("prod/web:1", first)
+		hq.setStagedPolicy()
 		time.Sleep(15 * time.Second) // the marker is raised
 		hq.faulty.Wipe()
-		hq.shows("prod/web:1", first)
+		hq.waitServes("prod/web:1", first)
 		time.Sleep(15 * time.Second) // a sweep finds the tag after the loss, since work takes no virtual time
-		hq.quiet("prod/web:1", first)
+		hq.waitDeliveredEverywhere("prod/web:1", first)
 
-		hq.retain("prod/web:1")
-		hq.where("prod/web:1", "hq", inState("expired"))
+		hq.deleteByRetention("prod/web:1")
+		hq.waitRefStatus("prod/web:1", "hq", inState("expired"))
 		time.Sleep(30 * time.Second)
-		hq.record("prod/web:1", "live")
-		hq.treeSays("hq", "synced")
-		must(t, hq.gone("prod/web:1"))
+		hq.waitRecordState("prod/web:1", "live")
+		hq.waitSiteState("hq", "synced")
+		must(t, hq.checkGone("prod/web:1"))
 		held := func() bool {
 			for _, digest := range hq.faulty.Tags() {
 				if digest == first {
@@ -94,7 +94,7 @@ func TestExpiry_LiveReleaseIsHeldAndWipeIsFilled(t *testing.T) {
 			t.Errorf("no tag holds the live release: %v", hq.faulty.Tags())
 		}
 		p.faulty.Wipe()
-		p.shows("prod/web:1", first)
+		p.waitServes("prod/web:1", first)
 	})
 }
 
@@ -108,26 +108,26 @@ func TestExpiry_RecordLeavesWhenNoSiteHasIt(t *testing.T) {
 			spec{name: "d", group: "hq/p/d", fake: true, extra: quick})
 		hq, p, c, d := sites["hq"], sites["p"], sites["c"], sites["d"]
 		one := image(100, 1)
-		hq.quiet("app/web:1", hq.push("app/web:1", one))
-		hq.quiet("app/web:2", hq.push("app/web:2", image(100, 1)))
-		hq.retain("app/web:1", "app/web:2")
-		c.record("app/web:2", "expired")
-		d.record("app/web:2", "expired")
+		hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", one))
+		hq.waitDeliveredEverywhere("app/web:2", hq.push("app/web:2", image(100, 1)))
+		hq.deleteByRetention("app/web:1", "app/web:2")
+		c.waitRecordState("app/web:2", "expired")
+		d.waitRecordState("app/web:2", "expired")
 		d.kill()
-		p.retain("app/web:1", "app/web:2")
-		c.retain("app/web:1", "app/web:2")
-		d.retain("app/web:1")
+		p.deleteByRetention("app/web:1", "app/web:2")
+		c.deleteByRetention("app/web:1", "app/web:2")
+		d.deleteByRetention("app/web:1")
 		time.Sleep(40 * time.Second)
-		hq.record("app/web:1", "expired") // the site that is away may have it
+		hq.waitRecordState("app/web:1", "expired") // the site that is away may have it
 
 		c.kill() // the two are never connected at the same time
 		d.start()
-		hq.record("app/web:1", "deleted")
-		hq.record("app/web:2", "expired")
+		hq.waitRecordState("app/web:1", "deleted")
+		hq.waitRecordState("app/web:2", "expired")
 		c.start()
 		time.Sleep(time.Minute)
 		for _, s := range sites {
-			s.record("app/web:1", "unknown")
+			s.waitRecordState("app/web:1", "unknown")
 		}
 		time.Sleep(15 * time.Second)
 		c.kill()
@@ -138,8 +138,8 @@ func TestExpiry_RecordLeavesWhenNoSiteHasIt(t *testing.T) {
 			t.Error("the state of a pruned ref is still stored")
 		}
 		c.start()
-		hq.quiet("app/web:1", hq.push("app/web:1", one))
-		must(t, c.gone("app/web:2"))
+		hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", one))
+		must(t, c.checkGone("app/web:2"))
 	})
 }
 
@@ -151,16 +151,16 @@ func TestExpiry_OfTheNewestImage(t *testing.T) {
 			spec{name: "p", group: "hq/p", fake: true, extra: quickSweeps},
 			spec{name: "q", group: "hq/q", fake: true, extra: quickSweeps})
 		hq, p, q := sites["hq"], sites["p"], sites["q"]
-		hq.quiet("app/web:1", hq.push("app/web:1", image(100, 1)))
+		hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", image(100, 1)))
 		old := hq.push("app/web:live", image(100, 1))
-		hq.quiet("app/web:live", old)
-		hq.retain("app/web:1", "app/web:live")
-		q.record("app/web:1", "expired")
-		q.record("app/web:live", "expired")
-		p.retain("app/web:1")
-		q.retain("app/web:live")
+		hq.waitDeliveredEverywhere("app/web:live", old)
+		hq.deleteByRetention("app/web:1", "app/web:live")
+		q.waitRecordState("app/web:1", "expired")
+		q.waitRecordState("app/web:live", "expired")
+		p.deleteByRetention("app/web:1")
+		q.deleteByRetention("app/web:live")
 		time.Sleep(25 * time.Second)
-		if got := [3]int{hq.warnings("NewestDeleted"), p.warnings("NewestDeleted"), q.warnings("NewestDeleted")}; got != [3]int{0, 0, 1} {
+		if got := [3]int{hq.countEvents("NewestDeleted"), p.countEvents("NewestDeleted"), q.countEvents("NewestDeleted")}; got != [3]int{0, 0, 1} {
 			t.Errorf("hq, p and q have warned %v times", got)
 		}
 
@@ -169,16 +169,16 @@ func TestExpiry_OfTheNewestImage(t *testing.T) {
 		fresh := hq.push("app/web:2", image(100, 1))
 		r := hq.promote("app/web:2", "live", `{name: all, groups: ["**"], gates: {before: [{approval: {}}]}}`)
 		for _, g := range []string{"hq", "hq/p", "hq/q"} {
-			r.group(g, "staged")
+			r.waitGroupPhase(g, "staged")
 		}
 		time.Sleep(15 * time.Second)
-		must(t, errors.Join(hq.gone("app/web:live"), q.gone("app/web:live"), q.gone("app/web:"+old)))
-		p.shows("app/web:live", old)
+		must(t, errors.Join(hq.checkGone("app/web:live"), q.checkGone("app/web:live"), q.checkGone("app/web:"+old)))
+		p.waitServes("app/web:live", old)
 		r.steer("approve")
-		hq.quiet("app/web:live", fresh)
-		r.in("succeeded", 1)
+		hq.waitDeliveredEverywhere("app/web:live", fresh)
+		r.waitPhase("succeeded", 1)
 		p.faulty.CollectGarbage()
 		r.steer("rollback")
-		hq.quiet("app/web:live", old)
+		hq.waitDeliveredEverywhere("app/web:live", old)
 	})
 }

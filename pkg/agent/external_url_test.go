@@ -48,11 +48,11 @@ func testExternalURL(t *testing.T) {
 
 	a.kill()
 	a.faulty.Stop()
-	witness.treeSays("hq-a", "unreachable")
+	witness.waitSiteState("hq-a", "unreachable")
 	must(t, has(a, balancer)())
 
 	a.start()
-	witness.treeSays("hq-a", "degraded")
+	witness.waitSiteState("hq-a", "degraded")
 	time.Sleep(time.Minute) // the group stores what the agent announces
 	must(t, has(a, balancer)())
 }

@@ -20,13 +20,13 @@ func testClientFailoverSeparate(t *testing.T) {
 	a, b, c := threeMembers(t, spec{fake: true, extra: "sweep: {interval: 1h}\n"})
 	publishes := func(s *site, req *adminv1.PublishRequest, want string) {
 		t.Helper()
-		all, err := s.publishes(req)
+		all, err := s.publish(req)
 		must(t, err)
 		if got := all[0].GetDigest(); got != want {
 			t.Fatalf("%s has published %s, want %s", s.name, got, want)
 		}
-		b.shows(ref, want)
-		c.shows(ref, want)
+		b.waitServes(ref, want)
+		c.waitServes(ref, want)
 		time.Sleep(5 * time.Second)
 	}
 	failover := &adminv1.PublishRequest{Ref: ref, Failover: true}
@@ -45,12 +45,12 @@ func testClientFailoverSeparate(t *testing.T) {
 	})
 	a.kill()
 	a.push(ref, image(1<<10, 1))
-	b.answersForGroup()
-	_, err := b.publishes(failover)
-	must(t, says(fmt.Sprint(err), "hq-a can't say whether a newer", ref+"@"+older))
+	b.waitAnswersForGroup()
+	_, err := b.publish(failover)
+	must(t, checkContains(fmt.Sprint(err), "hq-a can't say whether a newer", ref+"@"+older))
 	promote := &adminv1.StartRolloutRequest{Refs: []string{ref}, As: "live"}
 	_, err = b.admin.StartRollout(t.Context(), promote)
-	must(t, says(fmt.Sprint(err), "hq-a can't say whether a newer"))
+	must(t, checkContains(fmt.Sprint(err), "hq-a can't say whether a newer"))
 	publishes(b, &adminv1.PublishRequest{Ref: ref, Failover: true, Resumed: true}, older)
 	publishes(b, &adminv1.PublishRequest{ExactRef: ref + "@" + older, Failover: true}, older)
 
@@ -79,9 +79,9 @@ func testClientFailoverShared(t *testing.T) {
 	first, err := a.admin.StartRollout(t.Context(), promote)
 	must(t, err)
 	a.kill()
-	b.answersForGroup()
+	b.waitAnswersForGroup()
 
-	_, err = b.publishes(&adminv1.PublishRequest{Ref: ref, Failover: true})
+	_, err = b.publish(&adminv1.PublishRequest{Ref: ref, Failover: true})
 	must(t, err)
 	if _, err := b.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{ref}, As: "stable"}); err != nil {
 		t.Errorf("a promotion without hq-a: %v", err)

@@ -18,7 +18,7 @@ import (
 )
 
 // waitForFault waits until the tree at headquarters and the doctor of a site name a fault, or no longer do.
-func waitForFault(f *issuing, at *joined, text string, named bool) {
+func waitForFault(f *issuingFabric, at *joinedSite, text string, named bool) {
 	f.t.Helper()
 	eventually(f.t, "the reports about "+text, func() error {
 		if tree := view.TreeOf(f.hq.overview.Tree("")).Text(view.Style{}); strings.Contains(tree, text) != named {
@@ -42,7 +42,7 @@ func wantRefusal(t *testing.T, err error, text string) {
 func TestFaults_Stored(t *testing.T) { inWorld(t, testFaultsStored) }
 
 func testFaultsStored(t *testing.T) {
-	f, ctx := newIssuing(t, time.Hour), t.Context()
+	f, ctx := newIssuingFabric(t, time.Hour), t.Context()
 	server := f.hq.admin
 	store := func(c *catalogv1.Change) {
 		eventually(t, "the change is stored", func() error { return f.hq.member.Change(ctx, "alice", c) })
@@ -105,7 +105,7 @@ func testFaultsStored(t *testing.T) {
 func TestFaults_Configuration(t *testing.T) { inWorld(t, testFaultsConfiguration) }
 
 func testFaultsConfiguration(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	gd.stop()
 	text, err := os.ReadFile(gd.file)

@@ -22,7 +22,7 @@ import (
 func TestJoin_PushPasswords(t *testing.T) { inWorld(t, testJoinPushPasswords) }
 
 func testJoinPushPasswords(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
 	must(t, err)
 	users, line := filepath.Join(t.TempDir(), "htpasswd"), fmt.Sprintf("root:%s\n", hash)
@@ -41,7 +41,7 @@ func testJoinPushPasswords(t *testing.T) {
 		}
 		file, err := e.Enroll(t.Context())
 		must(t, err)
-		s := &joined{t: t, file: file}
+		s := &joinedSite{t: t, file: file}
 		s.start()
 		if got, _ := os.ReadFile(s.Config.Registry.Auth.Htpasswd); string(got) != tt.want {
 			t.Errorf("%s has the users %q, want %q", tt.site, got, tt.want)
@@ -72,7 +72,7 @@ func (w *doctorWarnings) Send(r *adminv1.DoctorResponse) error {
 func TestDoctor_FirstMachine(t *testing.T) { inWorld(t, testDoctorFirstMachine) }
 
 func testDoctorFirstMachine(t *testing.T) {
-	all := newIssuing(t, time.Hour).members()
+	all := newIssuingFabric(t, time.Hour).addMembers()
 	first := all[0]
 	must(t, backup.Note(first.Config.DataDir))
 	var fix string

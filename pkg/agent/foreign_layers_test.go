@@ -29,23 +29,23 @@ func testForeignLayers(t *testing.T) {
 	hq, gd, sz := tree["hq"], tree["hq/gd"], tree["hq/gd/sz"]
 	own, has, lacks := []byte("own"), []byte("foreign, pushed on purpose"), []byte("foreign, not pushed")
 	hq.putBlob("win/a", has)
-	image := hq.putArtifact("win/a", "1", map[string]any{"layers": []any{foreign(has), foreign(lacks)}}, right(own))
+	image := hq.putArtifact("win/a", "1", map[string]any{"layers": []any{foreignLayer(has), foreignLayer(lacks)}}, layerWithRightSize(own))
 	for _, site := range []*live{gd, sz} {
-		site.shows("win/a:1", image.GetDigest())
-		site.state("win/a:1", "")
-		site.hasBlob("win/a", registry.DigestOf(has)) // the layer is delivered before the tag
+		site.waitServes("win/a:1", image.GetDigest())
+		site.waitRefState("win/a:1", "")
+		site.waitBlob("win/a", registry.DigestOf(has)) // the layer is delivered before the tag
 		if _, err := site.Registry.StatBlob(t.Context(), "win/a", registry.DigestOf(lacks)); err == nil {
 			t.Error("headquarters has a layer that nobody pushed")
 		}
 	}
 	for _, site := range tree {
-		if done, diffs := site.verified(); done.GetState() != "equal" {
+		if done, diffs := site.runVerify(); done.GetState() != "equal" {
 			t.Errorf("%s: %v, %v", site.Config.Site, done, diffs)
 		}
 	}
 
 	hq.putBlob("win/a", lacks)
-	done, diffs := sz.verified()
+	done, diffs := sz.runVerify()
 	if done.GetState() != "different" || len(diffs) != 1 || diffs[0].GetKind() != local.KindMissingBlob ||
 		diffs[0].GetDigest() != registry.DigestOf(lacks) {
 		t.Errorf("after it came to headquarters: %v, %v", done, diffs)
@@ -56,8 +56,8 @@ func testForeignLayers(t *testing.T) {
 			t.Errorf("%s was not checked", item.Digest)
 		}
 	}
-	sz.hasBlob("win/a", registry.DigestOf(lacks))
-	sz.state("win/a:1", "")
+	sz.waitBlob("win/a", registry.DigestOf(lacks))
+	sz.waitRefState("win/a:1", "")
 }
 
 // TestForeignLayers_SourceAway: the image waits while a source can't report whether it has the layer.
@@ -69,20 +69,20 @@ func testForeignLayersSourceAway(t *testing.T) {
 	hq, gd := tree["hq"], tree["hq/gd"]
 	layer := []byte("foreign")
 	hq.putBlob("win/a", layer)
-	g.refuses(func(r *http.Request) bool { return strings.HasSuffix(r.URL.Path, registry.DigestOf(layer)) })
-	image := hq.putArtifact("win/a", "", map[string]any{"layers": []any{foreign(layer)}})
-	hq.asBefore("win/a:1", image)
-	gd.state("win/a:1", "failed", "foreign layer")
-	if shown := gd.shown("win/a:1"); shown != "" {
+	g.refuseRequests(func(r *http.Request) bool { return strings.HasSuffix(r.URL.Path, registry.DigestOf(layer)) })
+	image := hq.putArtifact("win/a", "", map[string]any{"layers": []any{foreignLayer(layer)}})
+	hq.publishUnchecked("win/a:1", image)
+	gd.waitRefState("win/a:1", "failed", "foreign layer")
+	if shown := gd.servedDigest("win/a:1"); shown != "" {
 		t.Errorf("it shows %s", shown)
 	}
-	g.refuses(func(*http.Request) bool { return false })
-	gd.shows("win/a:1", image.GetDigest())
-	gd.hasBlob("win/a", registry.DigestOf(layer))
+	g.refuseRequests(func(*http.Request) bool { return false })
+	gd.waitServes("win/a:1", image.GetDigest())
+	gd.waitBlob("win/a", registry.DigestOf(layer))
 
 	// A site that has the image knows that the missing layers were never there, unless it subscribes to
 	// some platforms only.
-	gd.state("win/a:1", "")
+	gd.waitRefState("win/a:1", "")
 	p := audit.PurposeOf(gd.recordOf("win/a:1"), image.GetDigest())
 	wants, err := registry.ParsePlatforms([]string{"linux/amd64"})
 	must(t, err)
@@ -92,9 +92,9 @@ func testForeignLayersSourceAway(t *testing.T) {
 	}
 
 	// A layer that can't be checked is not reported as intact.
-	hq.shows("win/a:1", image.GetDigest()) // headquarters pushes the tag itself, maybe after the province
-	g.refuses(func(r *http.Request) bool { return strings.HasSuffix(r.URL.Path, registry.DigestOf(layer)) })
-	if _, diffs := hq.verified(); len(diffs) != 1 || diffs[0].GetKind() != local.KindUnreadable ||
+	hq.waitServes("win/a:1", image.GetDigest()) // headquarters pushes the tag itself, maybe after the province
+	g.refuseRequests(func(r *http.Request) bool { return strings.HasSuffix(r.URL.Path, registry.DigestOf(layer)) })
+	if _, diffs := hq.runVerify(); len(diffs) != 1 || diffs[0].GetKind() != local.KindUnreadable ||
 		diffs[0].GetDigest() != registry.DigestOf(layer) {
 		t.Errorf("where the registry refuses the layer: %v", diffs)
 	}
@@ -109,19 +109,19 @@ func testForeignLayersEarlierVersion(t *testing.T) {
 	hq, gd := tree["hq"], tree["hq/gd"]
 	layer := []byte("foreign")
 	hq.putBlob("win/a", layer)
-	image := hq.putArtifact("win/a", "", map[string]any{"layers": []any{foreign(layer)}})
+	image := hq.putArtifact("win/a", "", map[string]any{"layers": []any{foreignLayer(layer)}})
 	config := registry.DigestOf([]byte("{}"))
 	hq.content.Closures.Put(image.GetDigest(), source.Closure{image.GetDigest(): true, config: false}) // as an earlier version has it
-	hq.asBefore("win/a:1", image)
-	gd.shows("win/a:1", image.GetDigest())
+	hq.publishUnchecked("win/a:1", image)
+	gd.waitServes("win/a:1", image.GetDigest())
 	if _, err := gd.Registry.StatBlob(t.Context(), "win/a", registry.DigestOf(layer)); !errors.Is(err, registry.ErrNotFound) {
 		t.Errorf("the layer: %v", err)
 	}
-	gd.state("win/a:1", "accepted", "s0 runs a version that does not carry foreign layers")
+	gd.waitRefState("win/a:1", "accepted", "s0 runs a version that does not carry foreign layers")
 	hq.content.Closures.Put(image.GetDigest(), nil) // upgraded
 	time.Sleep(refs.LayersRetry)
-	gd.hasBlob("win/a", registry.DigestOf(layer))
-	gd.state("win/a:1", "")
+	gd.waitBlob("win/a", registry.DigestOf(layer))
+	gd.waitRefState("win/a:1", "")
 }
 
 // TestBuildCache: an index whose entries are layers is delivered with them.
@@ -137,13 +137,13 @@ func testBuildCache(t *testing.T) {
 		map[string]any{"mediaType": "application/vnd.oci.image.layer.v1.tar+gzip", "digest": registry.DigestOf(layer), "size": len(layer)},
 		map[string]any{"mediaType": "application/vnd.buildkit.cacheconfig.v0", "digest": registry.DigestOf(config), "size": len(config)},
 	}})
-	sz.shows("app/cache:main", digest)
+	sz.waitServes("app/cache:main", digest)
 	for _, b := range [][]byte{layer, config} {
 		if _, err := sz.Registry.StatBlob(t.Context(), "app/cache", registry.DigestOf(b)); err != nil {
 			t.Error(err)
 		}
 	}
-	if done, diffs := sz.verified(); done.GetState() != "equal" {
+	if done, diffs := sz.runVerify(); done.GetState() != "equal" {
 		t.Errorf("%v, %v", done, diffs)
 	}
 	// An earlier version asks for the layers as manifests. Headquarters must not read one as such.
@@ -162,13 +162,13 @@ func testPlatformDeleted(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
-	platform := hq.putArtifact("app/a", "", nil, right([]byte("platform")))
+	platform := hq.putArtifact("app/a", "", nil, layerWithRightSize([]byte("platform")))
 	index := hq.putRaw("app/a", "1", registry.MediaTypeOCIIndex, map[string]any{"manifests": []any{
 		map[string]any{"mediaType": platform.GetMediaType(), "digest": platform.GetDigest(), "size": platform.GetSize()},
 	}})
 	for _, site := range []*live{hq, gd} {
-		site.shows("app/a:1", index)
-		site.state("app/a:1", "")
+		site.waitServes("app/a:1", index)
+		site.waitRefState("app/a:1", "")
 	}
 	for _, site := range []*live{hq, gd} {
 		site.request(http.MethodDelete, "/v2/app/a/manifests/"+platform.GetDigest(), "", nil)

@@ -15,7 +15,7 @@ import (
 func TestForget_EndsRenewal(t *testing.T) { inWorld(t, testForgetEndsRenewal) }
 
 func testForgetEndsRenewal(t *testing.T) {
-	f := newIssuing(t, time.Minute)
+	f := newIssuingFabric(t, time.Minute)
 	shop := f.join("hq/shop", "shop")
 	file, err := f.token("hq/late", "late", time.Hour).Enroll(t.Context())
 	must(t, err)
@@ -28,9 +28,9 @@ func testForgetEndsRenewal(t *testing.T) {
 			t.Fatalf("dry run %t: %v, %v, %v", dry, r, err, got)
 		}
 	}
-	late := &joined{t: t, file: file}
+	late := &joinedSite{t: t, file: file}
 	late.start()
-	late.attached()
+	late.waitAttached()
 	shop.start()
 	time.Sleep(f.life)
 	if _, back := f.hq.Node.Catalog().Group("hq/shop"); back || !strings.Contains(shop.doctor.Issuer.Problem(), "unrevoke site shop --group hq/shop") {
@@ -38,13 +38,13 @@ func testForgetEndsRenewal(t *testing.T) {
 	}
 	_, err = f.hq.admin.Revoke(t.Context(), &adminv1.RevokeRequest{Group: "hq/shop", Site: "shop", Undo: true})
 	must(t, err)
-	shop.attached()
+	shop.waitAttached()
 }
 
 // A restored headquarters may renew a certificate before it learns of its revocation.
 func TestRenewal_KeepsTheTimeOfIssue(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
-		f := newIssuing(t, time.Minute)
+		f := newIssuingFabric(t, time.Minute)
 		shop := f.join("hq/shop", "shop")
 		first := shop.Identity.Certificate().Leaf
 		time.Sleep(2 * f.life)

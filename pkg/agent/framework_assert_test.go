@@ -21,7 +21,7 @@ import (
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-func isCode(t testing.TB, what string, err error, want codes.Code) {
+func requireCode(t testing.TB, what string, err error, want codes.Code) {
 	t.Helper()
 	if status.Code(err) != want {
 		t.Errorf("%s: %v, want %s", what, err, want)
@@ -35,8 +35,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// says returns an error unless a text contains all words.
-func says(text string, words ...string) error {
+// checkContains returns an error unless a text contains all words.
+func checkContains(text string, words ...string) error {
 	for _, w := range words {
 		if !strings.Contains(text, w) {
 			return fmt.Errorf("%q does not say %q", text, w)
@@ -45,8 +45,8 @@ func says(text string, words ...string) error {
 	return nil
 }
 
-// drained reads a stream of answers to its end.
-func drained[T any](s grpc.ServerStreamingClient[T], err error) error {
+// drainStream reads a stream of answers to its end.
+func drainStream[T any](s grpc.ServerStreamingClient[T], err error) error {
 	for err == nil {
 		_, err = s.Recv()
 	}
@@ -56,23 +56,23 @@ func drained[T any](s grpc.ServerStreamingClient[T], err error) error {
 	return err
 }
 
-func wantError(t *testing.T, what string, err error, want string) {
+func requireError(t *testing.T, what string, err error, want string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("%s: got %v, want an error with %q", what, err, want)
 	}
 }
 
-// sent collects the responses of a call.
-type sent[T any] struct {
+// recordingStream collects the responses of a call.
+type recordingStream[T any] struct {
 	grpc.ServerStream
 	ctx context.Context
 	all []*T
 }
 
-func (s *sent[T]) Context() context.Context { return s.ctx }
+func (s *recordingStream[T]) Context() context.Context { return s.ctx }
 
-func (s *sent[T]) Send(m *T) error {
+func (s *recordingStream[T]) Send(m *T) error {
 	s.all = append(s.all, m)
 	return nil
 }

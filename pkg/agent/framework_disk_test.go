@@ -34,37 +34,37 @@ import (
 	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// collected waits for a collection that may take all that the registry has now. The kernel gives files the real
+// waitCollected waits for a collection that may take all that the registry has now. The kernel gives files the real
 // time, which is far ahead, so they get the virtual one first.
-func (s *site) collected() {
+func (s *site) waitCollected() {
 	s.t.Helper()
 	synctest.Wait()
 	now := time.Now()
-	must(s.t, filepath.WalkDir(s.stored(""), func(path string, _ fs.DirEntry, _ error) error {
+	must(s.t, filepath.WalkDir(s.storagePath(""), func(path string, _ fs.DirEntry, _ error) error {
 		_ = os.Chtimes(path, now, now) // it may be gone
 		return nil
 	}))
 	time.Sleep(time.Second) // longer than the grace period
 	until(s.t, "a collection at "+s.name, func() bool {
-		return sum("fanout_registry_collection_last_timestamp_seconds", s) > float64(now.Unix()+2)
+		return sumMetric("fanout_registry_collection_last_timestamp_seconds", s) > float64(now.Unix()+2)
 	})
 }
 
 // holdFiles returns the directories of the holds in the site's registry.
 func (s *site) holdFiles() []string {
-	pullable, _ := filepath.Glob(s.stored("repositories/*/*/_manifests/tags/" + registry.HoldPrefix + "*"))
-	private, _ := filepath.Glob(s.stored("repositories/" + registry.HeldRepository + "/_manifests/tags/*"))
+	pullable, _ := filepath.Glob(s.storagePath("repositories/*/*/_manifests/tags/" + registry.HoldPrefix + "*"))
+	private, _ := filepath.Glob(s.storagePath("repositories/" + registry.HeldRepository + "/_manifests/tags/*"))
 	return append(pullable, private...)
 }
 
-// stores reports whether the last layer of an image is on the disk of the site's registry.
-func (s *site) stores(img registrytest.Image) bool {
-	_, err := os.Stat(s.stored(blobFile(registry.DigestOf(img.Blobs[len(img.Blobs)-1]))))
+// storesImage reports whether the last layer of an image is on the disk of the site's registry.
+func (s *site) storesImage(img registrytest.Image) bool {
+	_, err := os.Stat(s.storagePath(blobFile(registry.DigestOf(img.Blobs[len(img.Blobs)-1]))))
 	return err == nil
 }
 
-// stored returns the path of a file in the storage of the site's registry.
-func (s *site) stored(path string) string {
+// storagePath returns the path of a file in the storage of the site's registry.
+func (s *site) storagePath(path string) string {
 	dir := "data/registry"
 	if s.own {
 		dir = "registry"
@@ -81,7 +81,7 @@ func (s *site) powerCut(size int64, files ...string) {
 	s.t.Helper()
 	s.kill()
 	for _, file := range files {
-		must(s.t, os.Truncate(s.stored(file), size))
+		must(s.t, os.Truncate(s.storagePath(file), size))
 	}
 	must(s.t, os.RemoveAll(filepath.Join(s.dir, "data/store/spool")))
 	must(s.t, os.WriteFile(filepath.Join(s.dir, "data/store/cache.open"), []byte("an earlier boot"), 0o600))
@@ -157,7 +157,7 @@ var harms = map[string]func(content []byte) []byte{
 	"zeros": func(b []byte) []byte { clear(b[min(8192, len(b)/2):]); return b },
 }
 
-func (s *site) damage(name, harm string) {
+func (s *site) damageFile(name, harm string) {
 	s.t.Helper()
 	path := filepath.Join(s.dir, "data", name)
 	content, err := os.ReadFile(path)
@@ -264,8 +264,9 @@ func (d *smallDisk) resize(size int64) {
 	d.size = size
 }
 
-// keptReserve checks that half of the reserve was free at all times. The spool and the databases may use the other half.
-func (d *smallDisk) keptReserve(t testing.TB) {
+// requireReserveKept checks that half of the reserve was free at all times. The spool and the databases may use
+// the other half.
+func (d *smallDisk) requireReserveKept(t testing.TB) {
 	t.Helper()
 	d.measure()
 	d.mu.Lock()
@@ -282,7 +283,7 @@ const smallDiskSize, releaseSize = 20 * mib, 5 * mib
 func startSmallCity(t *testing.T, extra string, more ...spec) (hq, city *site, d *smallDisk) {
 	d = &smallDisk{size: smallDiskSize}
 	sites := start(t, append(more, spec{name: "hq-a", group: "hq"}, spec{name: "c", group: "hq/c", extra: extra, edit: d.mount})...)
-	t.Cleanup(func() { d.keptReserve(t) })
+	t.Cleanup(func() { d.requireReserveKept(t) })
 	return sites["hq-a"], sites["c"], d
 }
 
@@ -313,8 +314,8 @@ func (s *site) hasOnDisk(text []byte) (found bool) {
 	return found
 }
 
-// spooled reports whether the site's spool has a blob, or a part of it.
-func (s *site) spooled(blob []byte) bool {
+// hasSpooled reports whether the site's spool has a blob, or a part of it.
+func (s *site) hasSpooled(blob []byte) bool {
 	files, err := filepath.Glob(filepath.Join(s.dir, "data/store/spool/*", strings.TrimPrefix(registry.DigestOf(blob), "sha256:")+"*"))
 	must(s.t, err)
 	return len(files) > 0

@@ -47,8 +47,8 @@ func (s *site) push(ref string, img registrytest.Image) string {
 	return img.Manifest.Digest
 }
 
-// shows waits until the site's registry shows a digest under a ref, and reads the whole image.
-func (s *site) shows(ref, digest string) {
+// waitServes waits until the site's registry shows a digest under a ref, and reads the whole image.
+func (s *site) waitServes(ref, digest string) {
 	s.t.Helper()
 	repo, tag, _ := strings.Cut(ref, ":")
 	eventually(s.t, s.name+" shows "+ref, func() error {
@@ -58,11 +58,11 @@ func (s *site) shows(ref, digest string) {
 		}
 		return err
 	})
-	s.intact(repo, digest)
+	s.requireIntact(repo, digest)
 }
 
-// intact reads an image or an index, and compares its manifest and its blobs with their digests.
-func (s *site) intact(repo, digest string) {
+// requireIntact reads an image or an index, and compares its manifest and its blobs with their digests.
+func (s *site) requireIntact(repo, digest string) {
 	s.t.Helper()
 	m, err := s.registry.Manifest(s.t.Context(), repo, digest)
 	must(s.t, err)
@@ -75,7 +75,7 @@ func (s *site) intact(repo, digest string) {
 		s.t.Errorf("%s has %s as manifest %s", s.name, got, digest)
 	}
 	for _, child := range parts.Manifests {
-		s.intact(repo, child.Digest)
+		s.requireIntact(repo, child.Digest)
 	}
 	if parts.Config.Digest == "" {
 		return
@@ -91,8 +91,8 @@ func (s *site) intact(repo, digest string) {
 	}
 }
 
-// gone returns an error unless the site's registry answers that it does not have a ref.
-func (s *site) gone(ref string) error {
+// checkGone returns an error unless the site's registry answers that it does not have a ref.
+func (s *site) checkGone(ref string) error {
 	repo, tag, _ := strings.Cut(ref, ":")
 	if d, err := s.registry.Resolve(s.t.Context(), repo, tag); !errors.Is(err, registry.ErrNotFound) {
 		return fmt.Errorf("%s shows %q under %s (error %v)", s.name, d.GetDigest(), ref, err)
@@ -100,11 +100,11 @@ func (s *site) gone(ref string) error {
 	return nil
 }
 
-// loses waits until the site's registry no longer has some refs.
-func (s *site) loses(refs ...string) {
+// waitGone waits until the site's registry no longer has some refs.
+func (s *site) waitGone(refs ...string) {
 	s.t.Helper()
 	for _, ref := range refs {
-		eventually(s.t, ref+" goes", func() error { return s.gone(ref) })
+		eventually(s.t, ref+" goes", func() error { return s.checkGone(ref) })
 	}
 }
 
@@ -116,8 +116,8 @@ func (s *site) sign(repo string, subject registry.Manifest, note string) registr
 	return signature.Manifest
 }
 
-// listOnly overwrites the fallback tag of a subject, like a client that doesn't know the other entries.
-func (s *site) listOnly(repo string, subject registry.Manifest, referrers ...registry.Manifest) {
+// overwriteReferrers overwrites the fallback tag of a subject, like a client that doesn't know the other entries.
+func (s *site) overwriteReferrers(repo string, subject registry.Manifest, referrers ...registry.Manifest) {
 	s.t.Helper()
 	list := registrytest.NewIndex(referrers...)
 	list.Content = bytes.ReplaceAll(list.Content, []byte(`"size"`), []byte(`"artifactType":"application/vnd.example.signature","size"`))
@@ -125,8 +125,8 @@ func (s *site) listOnly(repo string, subject registry.Manifest, referrers ...reg
 	must(s.t, s.registry.PutManifest(s.t.Context(), repo, strings.Replace(subject.Digest, ":", "-", 1), list))
 }
 
-// hasReferrers waits until the site lists exactly these referrers of a subject, and reads them.
-func (s *site) hasReferrers(repo string, subject registry.Manifest, referrers ...registry.Manifest) {
+// waitReferrers waits until the site lists exactly these referrers of a subject, and reads them.
+func (s *site) waitReferrers(repo string, subject registry.Manifest, referrers ...registry.Manifest) {
 	s.t.Helper()
 	eventually(s.t, s.name+" lists the referrers in "+repo, func() error {
 		list, err := s.registry.Referrers(s.t.Context(), repo, subject.Digest)
@@ -141,20 +141,20 @@ func (s *site) hasReferrers(repo string, subject registry.Manifest, referrers ..
 		return nil
 	})
 	for _, m := range referrers {
-		s.intact(repo, m.Digest)
+		s.requireIntact(repo, m.Digest)
 	}
 }
 
-// retain deletes tags as a retention rule does: without a notification.
-func (s *site) retain(refs ...string) {
+// deleteByRetention deletes tags as a retention rule does: without a notification.
+func (s *site) deleteByRetention(refs ...string) {
 	for _, ref := range refs {
 		repo, tag, _ := strings.Cut(ref, ":")
 		s.faulty.SetTag(repo, tag, "")
 	}
 }
 
-// record waits until a ref is live, expired or deleted in the site's catalog.
-func (s *site) record(ref, want string) {
+// waitRecordState waits until a ref is live, expired or deleted in the site's catalog.
+func (s *site) waitRecordState(ref, want string) {
 	s.t.Helper()
 	eventually(s.t, ref+" is "+want, func() error {
 		stream, err := s.admin.Images(s.t.Context(), &adminv1.ImagesRequest{All: true})
@@ -178,10 +178,10 @@ func (s *site) record(ref, want string) {
 	})
 }
 
-// awaits publishes a ref, and checks how many sites have it and are skipped when the wait ends.
-func (s *site) awaits(ref string, goal *adminv1.WaitGoal, met bool, ready, offline int) {
+// publishAndRequireSites publishes a ref, and checks how many sites have it and are skipped when the wait ends.
+func (s *site) publishAndRequireSites(ref string, goal *adminv1.WaitGoal, met bool, ready, offline int) {
 	s.t.Helper()
-	all, err := s.publishes(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal})
+	all, err := s.publish(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal})
 	must(s.t, err)
 	r := waitgoal.Judge(goal, all[len(all)-1].GetWhere())
 	if r.Met() != met || r.Delivered != ready || len(r.Offline) != offline {
@@ -189,8 +189,8 @@ func (s *site) awaits(ref string, goal *adminv1.WaitGoal, met bool, ready, offli
 	}
 }
 
-// holds waits until the site's catalog has a number of live records.
-func (s *site) holds(records int) {
+// waitRecordCount waits until the site's catalog has a number of live records.
+func (s *site) waitRecordCount(records int) {
 	s.t.Helper()
 	world.Eventually(s.t, time.Hour, func() error {
 		stream, err := s.admin.Images(s.t.Context(), &adminv1.ImagesRequest{Local: true})
@@ -206,8 +206,8 @@ func (s *site) holds(records int) {
 	})
 }
 
-// build pushes a small image to each tag, a second apart, and returns the last digest.
-func (s *site) build(repo string, tags ...string) (digest string) {
+// pushBuilds pushes a small image to each tag, a second apart, and returns the last digest.
+func (s *site) pushBuilds(repo string, tags ...string) (digest string) {
 	for _, tag := range tags {
 		time.Sleep(time.Second)
 		digest = s.push(repo+":"+tag, image(100, 1))
@@ -226,8 +226,8 @@ func (s *site) releaseTags(repo string) (tags []string) {
 	return tags
 }
 
-// settlesOn checks the tags of a repository after the time that a site needs to remove tags and their records.
-func (s *site) settlesOn(repo, want string) {
+// requireSettledTags checks the tags of a repository after the time that a site needs to remove tags and their records.
+func (s *site) requireSettledTags(repo, want string) {
 	s.t.Helper()
 	time.Sleep(2 * time.Minute)
 	if got := strings.Join(s.releaseTags(repo), " "); got != want {
@@ -239,7 +239,7 @@ func (s *site) settlesOn(repo, want string) {
 func (s *site) publishSkippingOffline(ref, digest string, below ...string) {
 	s.t.Helper()
 	goal := &adminv1.WaitGoal{SkipOffline: true, Staged: true}
-	all, err := s.publishes(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal})
+	all, err := s.publish(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal})
 	must(s.t, err)
 	last := all[len(all)-1]
 	met := waitgoal.Judge(goal, last.GetWhere()).Met()
@@ -262,12 +262,12 @@ func (s *site) publishKeepsWaiting(req *adminv1.PublishRequest, words ...string)
 			note = p.GetMessage()
 		}
 	}
-	isCode(s.t, "the publish", err, codes.DeadlineExceeded)
-	must(s.t, says(note, words...))
+	requireCode(s.t, "the publish", err, codes.DeadlineExceeded)
+	must(s.t, checkContains(note, words...))
 }
 
-// publishes returns the responses to a publish.
-func (s *site) publishes(req *adminv1.PublishRequest) (all []*adminv1.PublishResponse, err error) {
+// publish returns the responses to a publish.
+func (s *site) publish(req *adminv1.PublishRequest) (all []*adminv1.PublishResponse, err error) {
 	stream, err := s.admin.Publish(s.t.Context(), req)
 	for err == nil {
 		var p *adminv1.PublishResponse
@@ -291,7 +291,7 @@ func (s *site) pinIDs(least time.Duration, want map[string]string) {
 	for id := range want {
 		req.ImageIds = append(req.ImageIds, id)
 	}
-	all, err := s.publishes(req)
+	all, err := s.publish(req)
 	if err != nil || len(all) != len(want)+1 {
 		s.t.Fatalf("%v, %v", all, err)
 	}
@@ -321,10 +321,10 @@ func (s *site) pushIndex(repo, reference string, parts ...registry.Manifest) str
 
 func pinTag(repo, digest string) string { return catalog.PinRef(repo, digest).String() }
 
-// hasPins wants exactly the pins of some digests in the catalog.
-func (s *site) hasPins(digests ...string) {
+// requirePins wants exactly the pins of some digests in the catalog.
+func (s *site) requirePins(digests ...string) {
 	s.t.Helper()
-	doc, err := ask[view.Images](s, "images")
+	doc, err := getDocument[view.Images](s, "images")
 	must(s.t, err)
 	var pins []string
 	for _, image := range doc.Images {
@@ -332,13 +332,13 @@ func (s *site) hasPins(digests ...string) {
 			pins = append(pins, image.Ref)
 		}
 	}
-	if err := says(strings.Join(pins, " "), digests...); err != nil || len(pins) != len(digests) {
+	if err := checkContains(strings.Join(pins, " "), digests...); err != nil || len(pins) != len(digests) {
 		s.t.Fatalf("the pins are %v, want %v", pins, digests)
 	}
 }
 
-// takes returns how long after a change the site's fake registry shows a digest under a ref; "" means no tag.
-func (s *site) takes(ref, digest string, change func()) time.Duration {
+// timeUntilServed returns how long after a change the site's fake registry shows a digest under a ref; "" means no tag.
+func (s *site) timeUntilServed(ref, digest string, change func()) time.Duration {
 	s.t.Helper()
 	repo, tag, _ := strings.Cut(ref, ":")
 	began := time.Now()
@@ -365,11 +365,11 @@ func (s *site) purge(ref string) *adminv1.PurgeResponse {
 	return r
 }
 
-// lacks waits until the site's registry has none of some manifests.
-func (s *site) lacks(repo string, digests ...string) {
+// waitManifestsGone waits until the site's registry has none of some manifests.
+func (s *site) waitManifestsGone(repo string, digests ...string) {
 	s.t.Helper()
 	for _, d := range digests {
-		eventually(s.t, s.name+" has removed "+d, func() error { return s.gone(repo + ":" + d) })
+		eventually(s.t, s.name+" has removed "+d, func() error { return s.checkGone(repo + ":" + d) })
 	}
 }
 
@@ -440,8 +440,8 @@ func (s *site) deleteTag(ref string) {
 	must(s.t, s.registry.DeleteTag(s.t.Context(), repo, tag))
 }
 
-// stays checks that a tag shows a digest after a long time.
-func (s *site) stays(ref, digest string) {
+// requireTagStays checks that a tag shows a digest after a long time.
+func (s *site) requireTagStays(ref, digest string) {
 	s.t.Helper()
 	time.Sleep(3 * time.Minute)
 	if got := s.faulty.Tags()[ref]; got != digest {
@@ -449,8 +449,8 @@ func (s *site) stays(ref, digest string) {
 	}
 }
 
-// publishesCopies publishes a ref, and checks how many copies are counted.
-func (s *site) publishesCopies(ref string, want uint32) {
+// publishAndRequireCopies publishes a ref, and checks how many copies are counted.
+func (s *site) publishAndRequireCopies(ref string, want uint32) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
@@ -492,7 +492,7 @@ func (s *site) deliverReleases(refs ...string) (images []registrytest.Image) {
 	s.t.Helper()
 	for _, ref := range refs {
 		img := image(releaseSize, 1)
-		s.quiet(ref, s.push(ref, img))
+		s.waitDeliveredEverywhere(ref, s.push(ref, img))
 		images = append(images, img)
 		time.Sleep(time.Minute)
 	}

@@ -70,7 +70,7 @@ func runTreeWith(t testing.TB, gates map[string]*gate, lines map[string]string, 
 		}
 		specs = append(specs, sp)
 	}
-	sites, out := lay(t, specs...), map[string]*live{}
+	sites, out := prepareSites(t, specs...), map[string]*live{}
 	for _, sp := range specs {
 		s := sites[sp.name]
 		s.start()
@@ -94,17 +94,17 @@ func (l *live) push(ref string) string {
 	must(l.t, err)
 	r, err := name.ParseReference(l.reg+"/"+ref, name.Insecure)
 	must(l.t, err)
-	must(l.t, remote.Write(r, img, via(l.t)))
+	must(l.t, remote.Write(r, img, viaTestNetwork(l.t)))
 	d, err := img.Digest()
 	must(l.t, err)
 	if l.Embedded == nil {
-		l.queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
+		l.queue.Add(queue.Key{Repository: refOf(ref).Repository, Tag: refOf(ref).Tag})
 	}
 	tick(l.t) // so that what follows does not race with the agent's worker
 	return d.String()
 }
 
-func at(ref string) catalog.Ref {
+func refOf(ref string) catalog.Ref {
 	repo, tag, err := registry.ParseRef(ref)
 	if err != nil {
 		panic(err)
@@ -112,27 +112,27 @@ func at(ref string) catalog.Ref {
 	return catalog.Ref{Repository: repo, Tag: tag}
 }
 
-// shown returns the digest of a ref in this site's registry; empty: it does not exist.
-func (l *live) shown(ref string) string {
+// servedDigest returns the digest of a ref in this site's registry; empty: it does not exist.
+func (l *live) servedDigest(ref string) string {
 	l.t.Helper()
-	d, err := l.observed(ref)
+	d, err := l.tryServedDigest(ref)
 	must(l.t, err)
 	return d
 }
 
-// observed is shown for a registry that may refuse the question for now.
-func (l *live) observed(ref string) (string, error) {
-	d, err := l.registry.Observe(context.Background(), at(ref))
+// tryServedDigest is servedDigest for a registry that may refuse the question for now.
+func (l *live) tryServedDigest(ref string) (string, error) {
+	d, err := l.registry.Observe(context.Background(), refOf(ref))
 	if errors.Is(err, registry.ErrProxyCache) {
 		return "", nil
 	}
 	return d, err
 }
 
-func (l *live) shows(ref, digest string) {
+func (l *live) waitServes(ref, digest string) {
 	l.t.Helper()
 	eventually(l.t, l.Config.Group+" shows "+ref, func() error {
-		if d, err := l.observed(ref); err != nil || d != digest {
+		if d, err := l.tryServedDigest(ref); err != nil || d != digest {
 			p, _ := l.refs.AllPending()
 			return fmt.Errorf("it shows %q (error %v), want %q; pending: %v", d, err, digest, p[ref])
 		}
@@ -140,8 +140,8 @@ func (l *live) shows(ref, digest string) {
 	})
 }
 
-// state waits until this site reports a state of a ref; empty: the ref is not pending.
-func (l *live) state(ref, state string, words ...string) {
+// waitRefState waits until this site reports a state of a ref; empty: the ref is not pending.
+func (l *live) waitRefState(ref, state string, words ...string) {
 	l.t.Helper()
 	eventually(l.t, l.Config.Group+" reports "+ref+" as "+state, func() error {
 		all, _ := l.refs.AllPending()
@@ -158,8 +158,8 @@ func (l *live) state(ref, state string, words ...string) {
 	})
 }
 
-// whole returns an error unless the registry has everything below a digest.
-func (l *live) whole(repo, digest string) error {
+// checkComplete returns an error unless the registry has everything below a digest.
+func (l *live) checkComplete(repo, digest string) error {
 	ctx := context.Background()
 	m, err := l.Registry.Manifest(ctx, repo, digest)
 	if err != nil {
@@ -180,7 +180,7 @@ func (l *live) whole(repo, digest string) error {
 	return nil
 }
 
-func (l *live) do(c *catalogv1.Change) error {
+func (l *live) propose(c *catalogv1.Change) error {
 	l.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
@@ -189,39 +189,39 @@ func (l *live) do(c *catalogv1.Change) error {
 	return results[0].Err
 }
 
-func (l *live) must(c *catalogv1.Change) {
+func (l *live) mustPropose(c *catalogv1.Change) {
 	l.t.Helper()
-	must(l.t, l.do(c))
+	must(l.t, l.propose(c))
 }
 
 // retryFailed makes a site try a ref again as soon as headquarters knows that the last attempt failed.
 // Otherwise the test would wait longer after each attempt.
 func (l *live) retryFailed(hq *live, ref string) {
-	p := l.refs.Pending(at(ref))
-	if known := hq.Node.Health(at(ref)).Pending(l.Config.Site, at(ref)); p.GetState() == "failed" &&
+	p := l.refs.Pending(refOf(ref))
+	if known := hq.Node.Health(refOf(ref)).Pending(l.Config.Site, refOf(ref)); p.GetState() == "failed" &&
 		known.GetState() == "failed" && known.GetAttempts() == p.GetAttempts() {
-		l.queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
+		l.queue.Add(queue.Key{Repository: refOf(ref).Repository, Tag: refOf(ref).Tag})
 	}
 }
 
-func (l *live) holdsContent(ref, digest string) {
+func (l *live) waitHeld(ref, digest string) {
 	l.t.Helper()
-	repo := at(ref).Repository
+	repo := refOf(ref).Repository
 	eventually(l.t, l.Config.Group+" holds "+ref, func() error {
-		if held := l.shown(repo + ":" + local.HoldTag(digest)); held != digest {
+		if held := l.servedDigest(repo + ":" + local.HoldTag(digest)); held != digest {
 			return fmt.Errorf("the hold shows %q", held)
 		}
-		return l.whole(repo, digest)
+		return l.checkComplete(repo, digest)
 	})
 }
 
-// pause waits until two attempts of a ref have failed, and returns the mean time between them.
-func (l *live) pause(ref, cause string) time.Duration {
+// meanRetryPause waits until two attempts of a ref have failed, and returns the mean time between them.
+func (l *live) meanRetryPause(ref, cause string) time.Duration {
 	l.t.Helper()
 	failed := func(attempts uint32) (p *treev1.PendingRef) {
 		l.t.Helper()
 		eventually(l.t, "the site reports "+cause, func() error {
-			p = l.refs.ToDo(at(ref))
+			p = l.refs.ToDo(refOf(ref))
 			if p.GetTrouble().GetCause() != cause || p.GetAttempts() < attempts || p.GetNextAttempt() == nil {
 				return fmt.Errorf("pending: %v", p)
 			}
@@ -239,11 +239,11 @@ func (l *live) putBlob(repo string, content []byte) {
 	l.t.Helper()
 	r, err := name.NewRepository(l.reg+"/"+repo, name.Insecure)
 	must(l.t, err)
-	must(l.t, remote.WriteLayer(r, static.NewLayer(content, "text/plain"), via(l.t)))
+	must(l.t, remote.WriteLayer(r, static.NewLayer(content, "text/plain"), viaTestNetwork(l.t)))
 }
 
-// hasBlob waits until this site's registry has a blob.
-func (l *live) hasBlob(repo, digest string) {
+// waitBlob waits until this site's registry has a blob.
+func (l *live) waitBlob(repo, digest string) {
 	l.t.Helper()
 	eventually(l.t, l.Config.Group+" has a blob", func() error {
 		_, err := l.Registry.StatBlob(l.t.Context(), repo, digest)
@@ -278,7 +278,7 @@ func (l *live) request(method, path, contentType string, body []byte) {
 }
 
 func (l *live) recordOf(ref string) *catalogv1.Record {
-	_, rec := l.desired.Record(at(ref))
+	_, rec := l.desired.Record(refOf(ref))
 	return rec
 }
 
@@ -289,12 +289,12 @@ func (l *live) putArtifact(repo, tag string, more map[string]any, layers ...laye
 	r, err := name.NewRepository(l.reg+"/"+repo, name.Insecure)
 	must(l.t, err)
 	desc := func(x layer) map[string]any {
-		must(l.t, remote.WriteLayer(r, static.NewLayer(x.content, "text/plain"), via(l.t)))
+		must(l.t, remote.WriteLayer(r, static.NewLayer(x.content, "text/plain"), viaTestNetwork(l.t)))
 		return map[string]any{"mediaType": "text/plain", "digest": registry.DigestOf(x.content), "size": x.size}
 	}
 	m := map[string]any{
 		"schemaVersion": 2, "mediaType": registry.MediaTypeOCIManifest, "artifactType": "text/example",
-		"config": desc(right([]byte("{}"))),
+		"config": desc(layerWithRightSize([]byte("{}"))),
 	}
 	list := []any{}
 	for _, x := range layers {
@@ -311,15 +311,15 @@ func (l *live) putArtifact(repo, tag string, more map[string]any, layers ...laye
 	if tag != "" {
 		ref = r.Tag(tag)
 	}
-	must(l.t, remote.Put(ref, rawManifest(content), via(l.t)))
+	must(l.t, remote.Put(ref, rawManifest(content), viaTestNetwork(l.t)))
 	return &catalogv1.Descriptor{MediaType: registry.MediaTypeOCIManifest, Digest: digest, Size: int64(len(content))}
 }
 
-// asBefore publishes what is in headquarters' registry without a check, as an earlier version did.
-func (l *live) asBefore(ref string, target *catalogv1.Descriptor, referrers ...*catalogv1.Descriptor) {
+// publishUnchecked publishes what is in headquarters' registry without a check, as an earlier version did.
+func (l *live) publishUnchecked(ref string, target *catalogv1.Descriptor, referrers ...*catalogv1.Descriptor) {
 	l.t.Helper()
-	l.must(&catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: &catalogv1.Publish{
-		Repository: at(ref).Repository, Tag: at(ref).Tag, Target: target, Referrers: referrers, PushedAt: timestamppb.Now(),
+	l.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: &catalogv1.Publish{
+		Repository: refOf(ref).Repository, Tag: refOf(ref).Tag, Target: target, Referrers: referrers, PushedAt: timestamppb.Now(),
 	}}})
 }
 
@@ -330,15 +330,15 @@ func (l *live) pushBroken(ref string) string {
 	to, err := name.ParseReference(l.reg+"/"+ref, name.Insecure)
 	must(l.t, err)
 	blob := []byte("{}")
-	if _, err := l.Registry.PushBlob(context.Background(), at(ref).Repository, registry.DigestOf(blob), local.InMemory(blob)); err != nil {
+	if _, err := l.Registry.PushBlob(context.Background(), refOf(ref).Repository, registry.DigestOf(blob), local.InMemory(blob)); err != nil {
 		l.t.Fatal(err)
 	}
 	layer := fmt.Sprintf(`{"mediaType":"application/vnd.oci.image.layer.v1.tar","digest":%q,"size":7}`, registry.DigestOf(blob))
 	m := raw(fmt.Sprintf(`{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":"application/vnd.oci.empty.v1+json","digest":%q,"size":2},"layers":[%s]}`,
 		types.OCIManifestSchema1, registry.DigestOf(blob), layer))
-	must(l.t, remote.Put(to, m, via(l.t)))
+	must(l.t, remote.Put(to, m, viaTestNetwork(l.t)))
 	if l.Embedded == nil {
-		l.queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
+		l.queue.Add(queue.Key{Repository: refOf(ref).Repository, Tag: refOf(ref).Tag})
 	}
 	return registry.DigestOf(m)
 }
@@ -349,12 +349,12 @@ func (l *live) whereIs(ref string) (*adminv1.WhereResponse, error) {
 	return s.got, err
 }
 
-// hides returns an error if a status suggests that headquarters' registry has the ref as in the catalog,
+// checkHidden returns an error if a status suggests that headquarters' registry has the ref as in the catalog,
 // although it differs.
-func (l *live) hides(ref string) error {
+func (l *live) checkHidden(ref string) error {
 	l.t.Helper()
-	shown := l.shown(ref)
-	_, rec := l.desired.Record(at(ref))
+	shown := l.servedDigest(ref)
+	_, rec := l.desired.Record(refOf(ref))
 	if shown == catalog.TagDigest(rec) {
 		return fmt.Errorf("the registry does not differ from the catalog: %q", shown)
 	}
@@ -390,30 +390,30 @@ func (l *live) hides(ref string) error {
 // size of all manifests.
 func (l *live) putIndex(ref string, n, size int) (digest string, total int) {
 	l.t.Helper()
-	repo := at(ref).Repository
+	repo := refOf(ref).Repository
 	r, err := name.NewRepository(l.reg+"/"+repo, name.Insecure)
 	must(l.t, err)
 	index := map[string]any{"schemaVersion": 2, "mediaType": registry.MediaTypeOCIIndex}
 	var children []any
 	for i := range n {
 		d := l.putArtifact(repo, "", map[string]any{"annotations": map[string]string{"n": fmt.Sprint(i),
-			"words": strings.Repeat("x", size)}}, right([]byte("layer")))
+			"words": strings.Repeat("x", size)}}, layerWithRightSize([]byte("layer")))
 		children = append(children, map[string]any{"mediaType": d.GetMediaType(), "digest": d.GetDigest(), "size": d.GetSize()})
 		total += int(d.GetSize())
 	}
 	index["manifests"] = children
 	content, err := json.Marshal(index)
 	must(l.t, err)
-	must(l.t, remote.Put(r.Tag(at(ref).Tag), rawIndex(content), via(l.t)))
+	must(l.t, remote.Put(r.Tag(refOf(ref).Tag), rawIndex(content), viaTestNetwork(l.t)))
 	return registry.DigestOf(content), total + len(content)
 }
 
 // stateAt returns the state of a ref at a site, as this root reports it.
 func (l *live) stateAt(ref, site string) *adminv1.SiteRef {
-	view := l.Node.Health(at(ref))
-	raw, _ := l.desired.Record(at(ref))
+	view := l.Node.Health(refOf(ref))
+	raw, _ := l.desired.Record(refOf(ref))
 	if h := overview.FindSite(view, site); h != nil && raw != nil {
-		return l.overview.SiteRef(view, h, at(ref), raw)
+		return l.overview.SiteRef(view, h, refOf(ref), raw)
 	}
 	return nil
 }
@@ -428,9 +428,9 @@ func (l *live) reportsAt(ref, site, state string) {
 	})
 }
 
-// sum returns the sum of a counter or gauge over the series whose first label has a value, or over all series
+// sumMetric returns the sum of a counter or gauge over the series whose first label has a value, or over all series
 // if value is empty.
-func (l *live) sum(name, value string) (sum int64) {
+func (l *live) sumMetric(name, value string) (sum int64) {
 	l.t.Helper()
 	families, err := l.Metrics.Gather()
 	must(l.t, err)
@@ -444,8 +444,8 @@ func (l *live) sum(name, value string) (sum int64) {
 	return sum
 }
 
-// refer puts a referrer of a manifest into this site's registry, and lists it in the fallback tag.
-func (l *live) refer(repo string, subject *catalogv1.Descriptor, layers ...layer) string {
+// putReferrer puts a referrer of a manifest into this site's registry, and lists it in the fallback tag.
+func (l *live) putReferrer(repo string, subject *catalogv1.Descriptor, layers ...layer) string {
 	l.t.Helper()
 	d := l.putArtifact(repo, "", map[string]any{"subject": map[string]any{
 		"mediaType": subject.GetMediaType(), "digest": subject.GetDigest(), "size": subject.GetSize(),
@@ -453,8 +453,8 @@ func (l *live) refer(repo string, subject *catalogv1.Descriptor, layers ...layer
 	return d.GetDigest()
 }
 
-// lists waits until a site lists referrers of a manifest.
-func (l *live) lists(repo, subject string, referrers ...string) {
+// waitReferrers waits until a site lists referrers of a manifest.
+func (l *live) waitReferrers(repo, subject string, referrers ...string) {
 	l.t.Helper()
 	eventually(l.t, l.Config.Group+" lists the referrers of "+subject, func() error {
 		list, err := l.Registry.Referrers(l.t.Context(), repo, subject)
@@ -469,7 +469,7 @@ func (l *live) lists(repo, subject string, referrers ...string) {
 			if !has[d] {
 				return fmt.Errorf("it lists %v, without %s", list, d)
 			}
-			if err := l.whole(repo, d); err != nil {
+			if err := l.checkComplete(repo, d); err != nil {
 				return err
 			}
 		}
@@ -477,8 +477,8 @@ func (l *live) lists(repo, subject string, referrers ...string) {
 	})
 }
 
-// built pushes an image that names its version and when it was built.
-func (l *live) built(ref, version string, created time.Time) string {
+// pushVersion pushes an image that names its version and when it was built.
+func (l *live) pushVersion(ref, version string, created time.Time) string {
 	l.t.Helper()
 	tick(l.t)
 	img, err := random.Image(1024, 1)
@@ -491,12 +491,12 @@ func (l *live) built(ref, version string, created time.Time) string {
 	must(l.t, err)
 	to, err := name.ParseReference(l.reg+"/"+ref, name.Insecure)
 	if err == nil {
-		err = remote.Write(to, img, via(l.t))
+		err = remote.Write(to, img, viaTestNetwork(l.t))
 	}
 	digest, digestErr := img.Digest()
 	must(l.t, errors.Join(err, digestErr))
 	eventually(l.t, ref+" is published", func() error {
-		if rec, _ := l.Node.Catalog().Get(at(ref)); catalog.ShownBy(rec, l.Config.Group) != digest.String() {
+		if rec, _ := l.Node.Catalog().Get(refOf(ref)); catalog.ShownBy(rec, l.Config.Group) != digest.String() {
 			return fmt.Errorf("the catalog has %v", rec)
 		}
 		return nil
@@ -504,8 +504,8 @@ func (l *live) built(ref, version string, created time.Time) string {
 	return digest.String()
 }
 
-// long pushes content to this site's registry under its SHA-512, and returns a descriptor with it.
-func (l *live) long(repo string, content []byte) map[string]any {
+// putSHA512 pushes content to this site's registry under its SHA-512, and returns a descriptor with it.
+func (l *live) putSHA512(repo string, content []byte) map[string]any {
 	l.t.Helper()
 	digest := digests.Of(content, "sha512:")
 	if _, err := l.Registry.PushBlob(l.t.Context(), repo, digest, registrytest.Whole(content)); err != nil {
@@ -514,8 +514,8 @@ func (l *live) long(repo string, content []byte) map[string]any {
 	return map[string]any{"mediaType": "text/plain", "digest": digest, "size": len(content)}
 }
 
-// verified returns the result of a verify, and its differences.
-func (l *live) verified() (done *adminv1.VerifyDone, diffs []*adminv1.Difference) {
+// runVerify returns the result of a verify, and its differences.
+func (l *live) runVerify() (done *adminv1.VerifyDone, diffs []*adminv1.Difference) {
 	l.t.Helper()
 	err := l.auditor.Verify(l.t.Context(), &adminv1.VerifyRequest{}, "local", func(m *adminv1.VerifyResponse) error {
 		if d := m.GetDifference(); d != nil {
@@ -555,8 +555,8 @@ func (l *live) whyPublished(ref, site string) (w *adminv1.WhyResponse) {
 // leastPause is the shortest wait after ChangedFailed attempts that met ErrChanged.
 const leastPause = keeper.ChangedFirst << (keeper.ChangedFailed - keeper.ChangedAtOnce) / 2
 
-// foreign is a descriptor of a layer that names a URL.
-func foreign(content []byte) map[string]any {
+// foreignLayer is a descriptor of a layer that names a URL.
+func foreignLayer(content []byte) map[string]any {
 	return map[string]any{
 		"mediaType": "application/vnd.oci.image.layer.nondistributable.v1.tar", "digest": registry.DigestOf(content), "size": len(content),
 		"urls": []string{"https://example.com/layer"},
@@ -569,7 +569,7 @@ type layer struct {
 	size    int
 }
 
-func right(content []byte) layer { return layer{content, len(content)} }
+func layerWithRightSize(content []byte) layer { return layer{content, len(content)} }
 
 type rawManifest []byte
 

@@ -41,16 +41,16 @@ func (s *site) applyBudget(spec string, at ...*site) {
 	time.Sleep(time.Second)
 }
 
-// carries waits, and returns how many bytes a second a link has carried meanwhile in both directions.
-func carries(l *world.Link, d time.Duration) float64 {
+// measureLinkRate waits, and returns how many bytes a second a link has carried meanwhile in both directions.
+func measureLinkRate(l *world.Link, d time.Duration) float64 {
 	before := l.Forward.Bytes() + l.Back.Bytes()
 	time.Sleep(d)
 	return float64(l.Forward.Bytes()+l.Back.Bytes()-before) / d.Seconds()
 }
 
-// meter returns a function that checks what a link has carried downward from now on: some content, and perhaps a part of
-// it again.
-func meter(t *testing.T, l *world.Link) func(content, again int64) {
+// startLinkMeter returns a function that checks what a link has carried downward from now on: some content, and
+// perhaps a part of it again.
+func startLinkMeter(t *testing.T, l *world.Link) func(content, again int64) {
 	before := l.Forward.Bytes()
 	return func(content, again int64) {
 		t.Helper()
@@ -64,7 +64,7 @@ func (s *site) fallBackTo(parent *site) {
 	s.restartWith("parents: [", fmt.Sprintf("fallbackParents: [%q], parents: [", parent.addr(7401)))
 }
 
-func (s *site) attachedTo(parent string) {
+func (s *site) waitAttachedTo(parent string) {
 	s.t.Helper()
 	until(s.t, s.name+" is attached to "+parent, func() bool { return s.agent.Node.Roster().Parent == parent })
 }
@@ -143,8 +143,8 @@ func (s *site) stopLink(groups ...string) {
 // thinLink is the rate of a link on which deltas pay, in bytes per second.
 const thinLink = 128 << 10
 
-// thin slows down the link to a group, and returns its way down.
-func (s *site) thin(parent, group string) *world.Way {
+// throttleLink slows down the link to a group, and returns its way down.
+func (s *site) throttleLink(parent, group string) *world.Way {
 	link := s.world.Link(parent, group)
 	link.Shape(thinLink, 10*time.Millisecond)
 	return link.Forward
@@ -153,8 +153,8 @@ func (s *site) thin(parent, group string) *world.Way {
 // A day of the test lasts two minutes, and holds last a week of such days. No regular garbage collection runs.
 const shortDay, shortNight = time.Minute, time.Minute
 
-// shutByDay gives a group a link that is open only at night, and waits for the first morning.
-func (s *site) shutByDay(group string, days int) {
+// openLinkOnlyAtNight gives a group a link that is open only at night, and waits for the first morning.
+func (s *site) openLinkOnlyAtNight(group string, days int) {
 	first := time.Now().UTC().Truncate(time.Minute).Add(time.Minute)
 	var periods []string
 	for day := range days {

@@ -42,7 +42,7 @@ type master struct {
 // newMaster prepares a site beside a registry that sends no notifications. It sweeps all the time.
 func newMaster(t testing.TB, url, more string) *master {
 	t.Helper()
-	s := layAtHome(t, spec{name: "hq-a", group: "hq",
+	s := prepareAtHome(t, spec{name: "hq-a", group: "hq",
 		extra: fmt.Sprintf("registry: {type: oci, url: %q%s}\nsweep: {interval: 200ms}\n", url, more)})
 	m := &master{t: t, site: s, cfg: parseConfig(t, s.settings)}
 	s.edit = func(c *config.Config, _ *env.Env) { *c = *m.cfg }
@@ -56,7 +56,7 @@ func (m *master) start() *master {
 	return m
 }
 
-func (m *master) ready() *master {
+func (m *master) waitReady() *master {
 	m.t.Helper()
 	eventually(m.t, "the registry is swept", func() error {
 		if checks := m.checks(); !isReady(checks) {
@@ -67,8 +67,8 @@ func (m *master) ready() *master {
 	return m
 }
 
-// hasMarker waits until the registry has a marker, so that its loss will be noticed.
-func (m *master) hasMarker() {
+// waitMarker waits until the registry has a marker, so that its loss will be noticed.
+func (m *master) waitMarker() {
 	m.t.Helper()
 	eventually(m.t, "there is a marker", func() error {
 		var known history.Counts
@@ -79,9 +79,9 @@ func (m *master) hasMarker() {
 	})
 }
 
-// raisedMarker waits until the marker was raised. Until the next time, ten seconds later, a test can put another registry at the
-// same address: a real one does not change between two requests.
-func (m *master) raisedMarker() {
+// waitMarkerRaised waits until the marker was raised. Until the next time, ten seconds later, a test can put
+// another registry at the same address: a real one does not change between two requests.
+func (m *master) waitMarkerRaised() {
 	m.t.Helper()
 	var was history.Counts
 	must(m.t, m.Store.ReadValue(history.MarkerKey, &was))
@@ -96,12 +96,12 @@ func (m *master) raisedMarker() {
 }
 
 func (m *master) published(id string) bool {
-	_, ok := m.Node.Catalog().Get(at(id))
+	_, ok := m.Node.Catalog().Get(refOf(id))
 	return ok
 }
 
-// publishes waits until refs are in the catalog.
-func (m *master) publishes(ids ...string) {
+// waitPublished waits until refs are in the catalog.
+func (m *master) waitPublished(ids ...string) {
 	m.t.Helper()
 	for _, id := range ids {
 		eventually(m.t, id+" is published", func() error {
@@ -113,8 +113,8 @@ func (m *master) publishes(ids ...string) {
 	}
 }
 
-// leaves waits until exactly these refs are known and counted as old images. None may be in the catalog.
-func (m *master) leaves(ids ...string) {
+// waitOldImages waits until exactly these refs are known and counted as old images. None may be in the catalog.
+func (m *master) waitOldImages(ids ...string) {
 	m.t.Helper()
 	slices.Sort(ids)
 	eventually(m.t, fmt.Sprint("old images ", ids), func() error {
@@ -212,15 +212,15 @@ func (h harborPair) setPublic(s *site, public bool) {
 func (h harborPair) push(at *site, ref string) string {
 	h.t.Helper()
 	digest := at.push(ref, image(1<<10, 1))
-	h.bothShow(ref, digest)
+	h.waitBothServe(ref, digest)
 	time.Sleep(15 * time.Second)
 	return digest
 }
 
-func (h harborPair) bothShow(ref, digest string) {
+func (h harborPair) waitBothServe(ref, digest string) {
 	h.t.Helper()
-	h.a.shows(ref, digest)
-	h.b.shows(ref, digest)
+	h.a.waitServes(ref, digest)
+	h.b.waitServes(ref, digest)
 }
 
 // restoreUnnoticed restores the first Harbor, and collects the garbage that would have told its agent.
@@ -229,7 +229,7 @@ func (h harborPair) restoreUnnoticed(restore func()) {
 	restore()
 	h.a.faulty.CollectGarbage()
 	h.a.start()
-	h.a.ready()
+	h.a.waitReady()
 }
 
 // awaitStatus waits until status lists exactly some causes, and has some words.
@@ -249,7 +249,7 @@ func (h harborPair) awaitStatus(limit time.Duration, causes []string, words ...s
 		if !slices.EqualFunc(status.Problems, causes, hasCause) {
 			return fmt.Errorf("it lists %+v", status.Problems)
 		}
-		return says(status.Text(view.Style{}), words...)
+		return checkContains(status.Text(view.Style{}), words...)
 	})
 }
 
@@ -276,21 +276,21 @@ func startMasters(t *testing.T, kind spec) *masters {
 
 func (m *masters) push(at *site, ref string) { m.pushed[ref] = at.push(ref, image(1<<10, 1)) }
 
-func (m *masters) equal(sites ...*site) {
+func (m *masters) waitServeAll(sites ...*site) {
 	m.a.t.Helper()
 	for _, s := range sites {
 		for ref, digest := range m.pushed {
-			s.shows(ref, digest)
+			s.waitServes(ref, digest)
 		}
 	}
 }
 
-// settled waits until all sites show all that was pushed, and headquarters says so.
-func (m *masters) settled() {
+// waitSettled waits until all sites show all that was pushed, and headquarters says so.
+func (m *masters) waitSettled() {
 	m.a.t.Helper()
-	m.equal(m.a, m.b, m.gd)
+	m.waitServeAll(m.a, m.b, m.gd)
 	for ref, digest := range m.pushed {
-		m.a.quiet(ref, digest)
+		m.a.waitDeliveredEverywhere(ref, digest)
 	}
 }
 
@@ -300,9 +300,9 @@ func startGatedMasters(t *testing.T) (*masters, *gate) {
 	direct := "http://" + m.b.addr(5000)
 	g := newGate(t, direct)
 	m.b.restartWith(direct, g.url)
-	m.b.ready()
+	m.b.waitReady()
 	m.push(m.a, "app/web:1")
-	m.settled()
+	m.waitSettled()
 	return m, g
 }
 
@@ -319,16 +319,16 @@ func startBalancedMasters(t *testing.T, more ...spec) (a, b *site, all map[strin
 	for _, project := range []string{"app", "prod", "city", "other"} {
 		a.faulty.SetProject(project, harbortest.Project{})
 	}
-	a.lead()
+	a.becomeRoot()
 	for _, sp := range more {
 		if sp.extra != witness {
-			a.treeSays(sp.name, "synced")
+			a.waitSiteState(sp.name, "synced")
 		}
 	}
-	b.shows("app/web:live", a.push("app/web:live", image(1<<10, 1)))
+	b.waitServes("app/web:live", a.push("app/web:live", image(1<<10, 1)))
 	a.waitOffered()
 	b.waitOffered()
-	a.staysOffered(5 * time.Second)
+	a.requireStaysOffered(5 * time.Second)
 	return a, b, all
 }
 
@@ -344,11 +344,11 @@ func (s *site) waitWithdrawn(limit time.Duration, words ...string) {
 		if err == nil {
 			return errors.New("it is offered")
 		}
-		return says(body, words...)
+		return checkContains(body, words...)
 	})
 }
 
-func (s *site) staysOffered(d time.Duration) {
+func (s *site) requireStaysOffered(d time.Duration) {
 	s.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(250 * time.Millisecond) {
 		_, err := s.get(balancerReady)
@@ -384,14 +384,14 @@ var masterOutages = map[string]func(s *site, others ...*site) (end func()){
 }
 
 // startHeadquarters starts an agent that publishes everything in the registry.
-func startHeadquarters(t testing.TB, c *counting) *Agent {
+func startHeadquarters(t testing.TB, c *countingRegistry) *Agent {
 	return startSweeping(t, fmt.Sprintf("{type: oci, url: %q}", c.url), "publish")
 }
 
 // startSweeping starts an agent of headquarters for a registry. existing is publish.existing.
 func startSweeping(t testing.TB, registry, existing string) *Agent {
 	t.Helper()
-	s := layAtHome(t, spec{name: "hq-a", group: "hq",
+	s := prepareAtHome(t, spec{name: "hq-a", group: "hq",
 		extra: fmt.Sprintf("registry: %s\npublish: {existing: %s}\nsweep: {interval: 24h}\n", registry, existing)})
 	s.prepare = func(a *Agent) {
 		a.sweeper.Spread = time.Microsecond            // another test covers the pace of sweeps

@@ -75,18 +75,18 @@ func newGate(t *testing.T, direct string) *gate {
 	return g
 }
 
-func (g *gate) refuses(f func(*http.Request) bool) {
+func (g *gate) refuseRequests(f func(*http.Request) bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.refuse = f
 }
 
-// blocks makes the matching requests wait until release is called, or the test ends.
-func (g *gate) blocks(t testing.TB, match func(*http.Request) bool) (release func()) {
+// blockRequests makes the matching requests wait until release is called, or the test ends.
+func (g *gate) blockRequests(t testing.TB, match func(*http.Request) bool) (release func()) {
 	released := make(chan struct{})
 	release = sync.OnceFunc(func() { close(released) })
 	t.Cleanup(release)
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		if match(r) {
 			<-released
 		}
@@ -95,8 +95,8 @@ func (g *gate) blocks(t testing.TB, match func(*http.Request) bool) (release fun
 	return release
 }
 
-// wrote returns the writes since the last call, except those of the marker.
-func (g *gate) wrote() (out []string) {
+// takeWrites returns the writes since the last call, except those of the marker.
+func (g *gate) takeWrites() (out []string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, w := range g.written {
@@ -114,14 +114,14 @@ type switchable struct {
 	serve atomic.Pointer[httputil.ReverseProxy]
 }
 
-func newSwitchable(t testing.TB, first *counting) *switchable {
+func newSwitchable(t testing.TB, first *countingRegistry) *switchable {
 	s := &switchable{}
 	s.use(t, first)
 	s.url = serveHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { s.serve.Load().ServeHTTP(w, r) }))
 	return s
 }
 
-func (s *switchable) use(t testing.TB, c *counting) { s.serve.Store(proxyTo(t, c.direct)) }
+func (s *switchable) use(t testing.TB, c *countingRegistry) { s.serve.Store(proxyTo(t, c.direct)) }
 
 // harborTree is headquarters and a province whose registry is a fake Harbor.
 type harborTree struct {
@@ -172,8 +172,8 @@ func withHarborBelow(t *testing.T, holds string, more ...spec) (hq, gd *site, al
 	return all["hq-a"], gd, all
 }
 
-// holdsAre waits until the holds of heldRepo in a site's Harbor are those of some digests, all in one place.
-func (s *site) holdsAre(place string, digests ...string) {
+// waitHolds waits until the holds of heldRepo in a site's Harbor are those of some digests, all in one place.
+func (s *site) waitHolds(place string, digests ...string) {
 	s.t.Helper()
 	want := map[string]string{}
 	for _, d := range digests {
@@ -191,18 +191,18 @@ func (s *site) holdsAre(place string, digests ...string) {
 	})
 }
 
-// collect removes an image from heldRepo, as the garbage collection does with one that has no tag.
-func (s *site) collect(img registrytest.Image) {
+// collectImage removes an image from heldRepo, as the garbage collection does with one that has no tag.
+func (s *site) collectImage(img registrytest.Image) {
 	s.faulty.RemoveManifest(heldRepo, img.Manifest.Digest)
 	for _, b := range img.Blobs {
 		s.faulty.RemoveBlob(heldRepo, registry.DigestOf(b))
 	}
 }
 
-// saysOfHolds checks the state and the words of doctor's check of holds.
-func (s *site) saysOfHolds(words ...string) {
+// requireHoldsCheck checks the state and the words of doctor's check of holds.
+func (s *site) requireHoldsCheck(words ...string) {
 	s.t.Helper()
-	must(s.t, says(s.checkOfHolds(), words...))
+	must(s.t, checkContains(s.checkOfHolds(), words...))
 }
 
 func (s *site) checkOfHolds() string {
@@ -232,14 +232,14 @@ func withPullRules(t *testing.T, more ...spec) (hq, gd *site, all map[string]*si
 	return hq, gd, all
 }
 
-// refuses makes a site's Harbor refuse pulls of these digests, and of no others.
-func (s *site) refuses(digests ...string) {
+// refusePulls makes a site's Harbor refuse pulls of these digests, and of no others.
+func (s *site) refusePulls(digests ...string) {
 	s.faulty.SetProject("prod", harbortest.Project{Vulnerable: digests, Metadata: map[string]string{"prevent_vul": "true"}})
 }
 
-// scansFor makes a site's Harbor refuse the pulls of prod/web:live for a time, as it does during a scan. Its API shows no
-// running scan, as if that had just ended.
-func (s *site) scansFor(d time.Duration) {
+// refusePullsFor makes a site's Harbor refuse the pulls of prod/web:live for a time, as it does during a scan.
+// Its API shows no running scan, as if that had just ended.
+func (s *site) refusePullsFor(d time.Duration) {
 	end := time.Now().Add(d)
 	s.faulty.AddFault(harbortest.Fault{Status: http.StatusPreconditionFailed, ContentType: "application/json",
 		Body: `{"errors": [{"code": "PROJECTPOLICYVIOLATION", "message": "current image with \"Running\" status of ` +
@@ -249,8 +249,8 @@ func (s *site) scansFor(d time.Duration) {
 		}})
 }
 
-// holdsNothing waits until a site's fake registry has no private hold.
-func (s *site) holdsNothing() {
+// waitNoHolds waits until a site's fake registry has no private hold.
+func (s *site) waitNoHolds() {
 	s.t.Helper()
 	until(s.t, "the holds have ended", func() bool { return !strings.Contains(fmt.Sprint(s.faulty.Tags()), registry.HeldRepository) })
 }
@@ -270,7 +270,7 @@ func newHarbor(t *testing.T, name string) *world.Registry {
 	return h
 }
 
-func layBesideOneHarbor(t *testing.T, group string, others ...spec) *oneHarbor {
+func prepareBesideOneHarbor(t *testing.T, group string, others ...spec) *oneHarbor {
 	g := &oneHarbor{Registry: newHarbor(t, "harbor")}
 	password := filepath.Join(t.TempDir(), "password")
 	must(t, os.WriteFile(password, []byte(g.Password()), 0o600))
@@ -279,7 +279,7 @@ func layBesideOneHarbor(t *testing.T, group string, others ...spec) *oneHarbor {
 	for _, name := range names {
 		others = append(others, spec{name: name, group: group, extra: keys})
 	}
-	g.all = lay(t, others...)
+	g.all = prepareSites(t, others...)
 	hooks := harbortest.HookPolicy{Enabled: true, EventTypes: []string{"PUSH_ARTIFACT"}}
 	for _, name := range names {
 		s := g.all[name]
@@ -316,8 +316,8 @@ func (g *oneHarbor) putProxyBefore(c *site) *atomic.Pointer[world.Registry] {
 	return &behind
 }
 
-// announce sends a notification as the distribution registry does.
-func announce(t testing.TB, a *Agent, action, repo, tag, digest string) {
+// sendNotification sends a notification as the distribution registry does.
+func sendNotification(t testing.TB, a *Agent, action, repo, tag, digest string) {
 	t.Helper()
 	body := fmt.Sprintf(`{"events":[{"action":%q,"timestamp":%q,
 		"target":{"mediaType":%q,"repository":%q,"tag":%q,"digest":%q}}]}`,
@@ -330,9 +330,9 @@ func announce(t testing.TB, a *Agent, action, repo, tag, digest string) {
 	}
 }
 
-func note(n string) string { return fmt.Sprintf(`"manifests":[],"annotations":{"n":%q}`, n) }
+func annotatedIndex(n string) string { return fmt.Sprintf(`"manifests":[],"annotations":{"n":%q}`, n) }
 
-func under(prefix string) func(*http.Request) bool {
+func pathHasPrefix(prefix string) func(*http.Request) bool {
 	return func(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, prefix) }
 }
 
@@ -345,16 +345,16 @@ func (s *site) hangOn(blob []byte) (repair func()) {
 
 func putsTag(r *http.Request) bool { return harbortest.On(http.MethodPut, "/app/web/manifests/1")(r) }
 
-// rejects makes a site's registry reject the put of a tag.
-func (s *site) rejects(tag string) {
+// rejectTag makes a site's registry reject the put of a tag.
+func (s *site) rejectTag(tag string) {
 	s.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodPut, "/manifests/"+tag),
 		Status: http.StatusBadRequest, Code: "MANIFEST_INVALID", Message: "manifest invalid: unknown media type"})
 }
 
 func (s *site) setReadOnly(on bool) { s.faulty.Turn(func(k *harbortest.Knobs) { k.ReadOnly = on }) }
 
-// changed returns the requests of fanout since the last call that change something.
-func changed(h *harbortest.Harbor) (out []string) {
+// changingRequests returns the requests of fanout since the last call that change something.
+func changingRequests(h *harbortest.Harbor) (out []string) {
 	for _, r := range h.Requests() {
 		if r.UserAgent == registry.HarborUserAgent && r.Method != http.MethodGet && r.Method != http.MethodHead {
 			out = append(out, r.String())
@@ -363,8 +363,8 @@ func changed(h *harbortest.Harbor) (out []string) {
 	return out
 }
 
-// counting is a registry behind a proxy that counts requests, except pings and requests for the marker.
-type counting struct {
+// countingRegistry is a registry behind a proxy that counts requests, except pings and requests for the marker.
+type countingRegistry struct {
 	url, direct string
 
 	mu    sync.Mutex
@@ -381,8 +381,8 @@ func embeddedRegistry(t testing.TB) string {
 	return e.URL()
 }
 
-func newCounting(t testing.TB, direct string) *counting {
-	c := &counting{direct: direct}
+func newCountingRegistry(t testing.TB, direct string) *countingRegistry {
+	c := &countingRegistry{direct: direct}
 	c.reset()
 	proxy := proxyTo(t, direct)
 	proxy.ModifyResponse = func(r *http.Response) error { c.count(r); return nil }
@@ -390,13 +390,13 @@ func newCounting(t testing.TB, direct string) *counting {
 	return c
 }
 
-func (c *counting) reset() {
+func (c *countingRegistry) reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.kinds, c.asked, c.read = map[string]int{}, map[string]int{}, 0
 }
 
-func (c *counting) count(r *http.Response) {
+func (c *countingRegistry) count(r *http.Response) {
 	path := r.Request.URL.Path
 	if path == "/v2/" || strings.Contains(path, registry.MarkerRepository) {
 		return
@@ -418,7 +418,7 @@ func (c *counting) count(r *http.Response) {
 	}
 }
 
-func (c *counting) of(kind string) int {
+func (c *countingRegistry) of(kind string) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.kinds[kind]
@@ -429,7 +429,7 @@ func indexOf(fields string) string {
 }
 
 // put pushes an empty index, which needs no blobs, and returns its digest.
-func (c *counting) put(t testing.TB, repo, reference, fields string) string {
+func (c *countingRegistry) put(t testing.TB, repo, reference, fields string) string {
 	t.Helper()
 	tick(t)
 	content := indexOf(fields)
@@ -452,7 +452,7 @@ func (c *counting) put(t testing.TB, repo, reference, fields string) string {
 }
 
 // fill pushes refs, tagsPer in each repository, and returns their digests.
-func (c *counting) fill(t testing.TB, refs, tagsPer int) map[catalog.Ref]string {
+func (c *countingRegistry) fill(t testing.TB, refs, tagsPer int) map[catalog.Ref]string {
 	out := map[catalog.Ref]string{}
 	for i := range refs {
 		ref := catalog.Ref{Repository: fmt.Sprintf("app/r%d", i/tagsPer), Tag: fmt.Sprintf("v%d", i%tagsPer)}
@@ -461,16 +461,16 @@ func (c *counting) fill(t testing.TB, refs, tagsPer int) map[catalog.Ref]string 
 	return out
 }
 
-func (c *counting) sweep(t testing.TB, a *Agent, urgent bool) {
+func (c *countingRegistry) sweep(t testing.TB, a *Agent, urgent bool) {
 	t.Helper()
 	c.reset()
 	must(t, a.sweeper.Sweep(t.Context(), urgent))
 	until(t, "the sweep's work is done", a.queue.Idle)
 }
 
-// unchanged sweeps, and fails if that costs more than one list for each repository and one HEAD for each
+// requireCheapSweep sweeps, and fails if that costs more than one list for each repository and one HEAD for each
 // tag and for each of a number of indexes.
-func (c *counting) unchanged(t testing.TB, a *Agent, refs, repos, indexes int) {
+func (c *countingRegistry) requireCheapSweep(t testing.TB, a *Agent, refs, repos, indexes int) {
 	t.Helper()
 	before := storedStates(t, a)
 	c.sweep(t, a, false)
@@ -487,7 +487,7 @@ func (c *counting) unchanged(t testing.TB, a *Agent, refs, repos, indexes int) {
 	}
 }
 
-func (c *counting) sign(t testing.TB, repo, subject string, n int) (entry string) {
+func (c *countingRegistry) sign(t testing.TB, repo, subject string, n int) (entry string) {
 	fields := fmt.Sprintf(`"manifests":[],"subject":{"mediaType":%q,"digest":%q,"size":1},"annotations":{"sig":"%d"}`, registry.MediaTypeOCIIndex, subject, n)
 	digest := c.put(t, repo, "", fields)
 	return fmt.Sprintf(`{"mediaType":%q,"digest":%q,"size":%d}`, registry.MediaTypeOCIIndex, digest, len(indexOf(fields)))

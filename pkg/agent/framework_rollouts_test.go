@@ -22,8 +22,8 @@ import (
 	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-func (l *live) stage(patterns ...string) {
-	l.must(&catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{
+func (l *live) setStagedPolicy(patterns ...string) {
+	l.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{
 		{Name: "releases", Repositories: patterns, Delivery: catalog.DeliveryStaged},
 	}}}})
 }
@@ -31,15 +31,15 @@ func (l *live) stage(patterns ...string) {
 // promote starts a rollout of refs from headquarters, with one wave for each group.
 func (l *live) promote(id string, refs []string, as func(string) string, groups ...string) {
 	l.t.Helper()
-	l.must(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: l.rolloutOf(id, refs, as, groups...)}}})
+	l.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: l.rolloutOf(id, refs, as, groups...)}}})
 }
 
 func (l *live) rolloutOf(id string, refs []string, as func(string) string, groups ...string) *catalogv1.Rollout {
 	l.t.Helper()
 	r := &catalogv1.Rollout{Id: id, Plan: &catalogv1.Plan{Name: "p", Timezone: "UTC"}}
 	for _, ref := range refs {
-		_, rec := l.desired.Record(at(ref))
-		to := at(as(ref))
+		_, rec := l.desired.Record(refOf(ref))
+		to := refOf(as(ref))
 		r.Items = append(r.Items, &catalogv1.RolloutItem{
 			Repository: to.Repository, Tag: to.Tag, SourceRepository: rec.Repository, SourceTag: rec.Tag,
 			Target: rec.Target, Referrers: rec.Referrers,
@@ -55,16 +55,16 @@ func (l *live) rolloutOf(id string, refs []string, as func(string) string, group
 	return r
 }
 
-// ship pushes a version of some services, and promotes it to their tags "live" in headquarters and a province. It takes refs
-// from running rollouts. The last wave soaks.
-func (l *live) ship(id, tag string, soak time.Duration, services ...string) (images []string) {
+// pushAndPromote pushes a version of some services, and promotes it to their tags "live" in headquarters and a
+// province. It takes refs from running rollouts. The last wave soaks.
+func (l *live) pushAndPromote(id, tag string, soak time.Duration, services ...string) (images []string) {
 	l.t.Helper()
 	var refs []string
 	for _, s := range services {
 		ref := "prod/" + s + ":" + tag
 		refs, images = append(refs, ref), append(images, l.push(ref))
 		eventually(l.t, ref+" is in the catalog", func() error {
-			if raw, _ := l.desired.Record(at(ref)); raw == nil {
+			if raw, _ := l.desired.Record(refOf(ref)); raw == nil {
 				return fmt.Errorf("not yet")
 			}
 			return nil
@@ -75,13 +75,13 @@ func (l *live) ship(id, tag string, soak time.Duration, services ...string) (ima
 		w.OnOffline = catalog.OnOfflineSkip
 	}
 	r.Plan.Waves[1].Soak = durationpb.New(soak)
-	l.must(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: r, Supersede: true,
+	l.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: r, Supersede: true,
 		Others: catalog.OthersFinish}}})
 	return images
 }
 
-// reaches waits until a rollout is in a phase.
-func (l *live) reaches(id, phase string) {
+// waitPhase waits until a rollout is in a phase.
+func (l *live) waitPhase(id, phase string) {
 	l.t.Helper()
 	eventually(l.t, id+" is "+phase, func() error {
 		if r := l.Node.Catalog().Rollout(id); r.GetPhase() != phase {
@@ -91,12 +91,12 @@ func (l *live) reaches(id, phase string) {
 	})
 }
 
-func same(ref string) string { return ref }
+func sameRef(ref string) string { return ref }
 
-// observe proposes an observation of one group, as the controller does.
-func (l *live) observe(id, group, state string) {
+// proposeObservation proposes an observation of one group, as the controller does.
+func (l *live) proposeObservation(id, group, state string) {
 	l.t.Helper()
-	err := l.do(&catalogv1.Change{Kind: &catalogv1.Change_ObserveRollout{ObserveRollout: &catalogv1.ObserveRollout{
+	err := l.propose(&catalogv1.Change{Kind: &catalogv1.Change_ObserveRollout{ObserveRollout: &catalogv1.ObserveRollout{
 		Id: id, Seen: l.Node.Catalog().Rollout(id).GetVersion(), Groups: []*catalogv1.ObservedGroup{{Group: group, State: state}},
 	}}})
 	if err != nil && !errors.Is(err, catalog.ErrUnchanged) { // the root was faster
@@ -105,7 +105,7 @@ func (l *live) observe(id, group, state string) {
 }
 
 func (l *live) steer(id, verb string) {
-	l.must(&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{Id: id, Verb: verb}}})
+	l.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{Id: id, Verb: verb}}})
 }
 
 // startedRollout is a rollout that a user has started at headquarters.
@@ -134,8 +134,8 @@ func (s *site) setPolicy(p *catalogv1.Policy) {
 	must(s.t, err)
 }
 
-// stage sets a policy that delivers new pushes below prod/ as content without tags.
-func (s *site) stage() {
+// setStagedPolicy sets a policy that delivers new pushes below prod/ as content without tags.
+func (s *site) setStagedPolicy() {
 	s.t.Helper()
 	s.setPolicy(&catalogv1.Policy{Name: "releases", Repositories: []string{"prod/**"}, Delivery: "staged"})
 }
@@ -146,8 +146,8 @@ func (p startedRollout) steer(verb string) {
 	must(p.hq.t, err)
 }
 
-// until waits until the rollout is as wanted.
-func (p startedRollout) until(what string, want func(*catalogv1.Rollout) error) (r *catalogv1.Rollout) {
+// waitUntil waits until the rollout is as wanted.
+func (p startedRollout) waitUntil(what string, want func(*catalogv1.Rollout) error) (r *catalogv1.Rollout) {
 	p.hq.t.Helper()
 	eventually(p.hq.t, what, func() error {
 		ctx, cancel := context.WithCancel(p.hq.t.Context())
@@ -166,10 +166,10 @@ func (p startedRollout) until(what string, want func(*catalogv1.Rollout) error) 
 	return r
 }
 
-// in waits until the rollout is in a phase, with so many waves completed.
-func (p startedRollout) in(phase string, wave uint32) *catalogv1.Rollout {
+// waitPhase waits until the rollout is in a phase, with so many waves completed.
+func (p startedRollout) waitPhase(phase string, wave uint32) *catalogv1.Rollout {
 	p.hq.t.Helper()
-	return p.until(fmt.Sprintf("wave %d: %s", wave, phase), func(r *catalogv1.Rollout) error {
+	return p.waitUntil(fmt.Sprintf("wave %d: %s", wave, phase), func(r *catalogv1.Rollout) error {
 		if r.GetPhase() != phase || r.GetWave() != wave {
 			return fmt.Errorf("it is %s in wave %d: %s %v", r.GetPhase(), r.GetWave(), r.GetReason(), r.GetGroups())
 		}
@@ -177,13 +177,13 @@ func (p startedRollout) in(phase string, wave uint32) *catalogv1.Rollout {
 	})
 }
 
-// group waits until a group is in a phase, for a reason that contains all words.
-func (p startedRollout) group(group, phase string, words ...string) {
+// waitGroupPhase waits until a group is in a phase, for a reason that contains all words.
+func (p startedRollout) waitGroupPhase(group, phase string, words ...string) {
 	p.hq.t.Helper()
-	p.until(group+" is "+phase, func(r *catalogv1.Rollout) error {
+	p.waitUntil(group+" is "+phase, func(r *catalogv1.Rollout) error {
 		for _, g := range r.GetGroups() {
 			if g.GetGroup() == group && g.GetPhase() == phase {
-				return says(g.GetReason(), words...)
+				return checkContains(g.GetReason(), words...)
 			}
 		}
 		return fmt.Errorf("the rollout is %s: %s %v", r.GetPhase(), r.GetReason(), r.GetGroups())
@@ -192,16 +192,17 @@ func (p startedRollout) group(group, phase string, words ...string) {
 
 func (p startedRollout) document() view.Rollout {
 	p.hq.t.Helper()
-	doc, err := ask[view.Rollout](p.hq, "rollouts/"+p.id)
+	doc, err := getDocument[view.Rollout](p.hq, "rollouts/"+p.id)
 	must(p.hq.t, err)
 	return doc
 }
 
-// statusAsks waits until the decisions of `status` about a rollout have some words. Without words, there must be none.
-func (p startedRollout) statusAsks(words ...string) {
+// waitDecisions waits until the decisions of `status` about a rollout have some words. Without words, there must
+// be none.
+func (p startedRollout) waitDecisions(words ...string) {
 	p.hq.t.Helper()
-	p.until(fmt.Sprint("status says ", words), func(r *catalogv1.Rollout) error {
-		tree, err := ask[view.Tree](p.hq, "tree")
+	p.waitUntil(fmt.Sprint("status says ", words), func(r *catalogv1.Rollout) error {
+		tree, err := getDocument[view.Tree](p.hq, "tree")
 		if err != nil {
 			return err
 		}
@@ -210,7 +211,7 @@ func (p startedRollout) statusAsks(words ...string) {
 		if len(words) == 0 && strings.Contains(text, p.id) {
 			return fmt.Errorf("it says %s", text)
 		}
-		return says(text, words...)
+		return checkContains(text, words...)
 	})
 }
 
@@ -220,15 +221,15 @@ func (p startedRollout) skip(group string) {
 	must(p.hq.t, err)
 }
 
-func (p startedRollout) ends(phase string) {
+func (p startedRollout) waitEnded(phase string) {
 	p.hq.t.Helper()
-	eventually(p.hq.t, "the end", func() error { return says(p.document().Phase, phase) })
+	eventually(p.hq.t, "the end", func() error { return checkContains(p.document().Phase, phase) })
 }
 
-// names waits until a rollout gives a reason for a group.
-func (p startedRollout) names(words ...string) {
+// waitGroupReason waits until a rollout gives a reason for a group.
+func (p startedRollout) waitGroupReason(words ...string) {
 	p.hq.t.Helper()
-	p.until("the rollout says why it waits", func(r *catalogv1.Rollout) error { return says(fmt.Sprint(r.GetGroups()), words...) })
+	p.waitUntil("the rollout says why it waits", func(r *catalogv1.Rollout) error { return checkContains(fmt.Sprint(r.GetGroups()), words...) })
 }
 
 // receipt returns when sites first showed a digest, as the rollout has recorded it.
@@ -266,8 +267,8 @@ func startTwoCities(t *testing.T) twoCities {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "sz-a", group: "hq/sz"}, spec{name: "hn-a", group: "hq/hn"})
 	c := twoCities{hq: sites["hq-a"], sz: sites["sz-a"], hn: sites["hn-a"]}
 	c.old, c.release = c.hq.push(liveRef, image(1<<10, 1)), c.hq.push("prod/web:2", image(1<<10, 2))
-	c.hq.quiet(liveRef, c.old)
-	c.hq.quiet("prod/web:2", c.release)
+	c.hq.waitDeliveredEverywhere(liveRef, c.old)
+	c.hq.waitDeliveredEverywhere("prod/web:2", c.release)
 	return c
 }
 
@@ -281,13 +282,13 @@ func (c twoCities) loseCanary(how string) (bringBack func()) {
 			must(t, err)
 		}
 		set(&adminv1.SetFreezeRequest{Reason: "stocktaking", Until: timestamppb.New(time.Now().Add(time.Hour))})
-		c.hq.describes("hq/sz", "stocktaking")
+		c.hq.waitDescription("hq/sz", "stocktaking")
 		return func() { set(&adminv1.SetFreezeRequest{Thaw: true}) }
 	case "silent":
 		link.Silence()
 	default:
 		link.Cut()
-		c.hq.treeSays("sz-a", "unreachable")
+		c.hq.waitSiteState("sz-a", "unreachable")
 	}
 	return link.Heal
 }
@@ -303,8 +304,8 @@ func (c twoCities) promoteByRings() startedRollout {
 		"{name: main, selector: {matchLabels: {ring: main}}}")
 }
 
-// freezes freezes a group for some time, or thaws it if that is 0.
-func (s *site) freezes(group string, d time.Duration) {
+// freezeGroup freezes a group for some time, or thaws it if that is 0.
+func (s *site) freezeGroup(group string, d time.Duration) {
 	s.t.Helper()
 	eventually(s.t, "the freeze changes", func() error {
 		_, err := s.admin.SetFreeze(s.t.Context(), &adminv1.SetFreezeRequest{
@@ -313,8 +314,8 @@ func (s *site) freezes(group string, d time.Duration) {
 	})
 }
 
-// listsRollouts waits until the rollouts of the site's region are as wanted: each with its version and its groups.
-func (s *site) listsRollouts(want ...string) {
+// waitRollouts waits until the rollouts of the site's region are as wanted: each with its version and its groups.
+func (s *site) waitRollouts(want ...string) {
 	s.t.Helper()
 	eventually(s.t, "the rollouts of the region", func() error {
 		ctx, cancel := context.WithCancel(s.t.Context())
@@ -365,8 +366,8 @@ func (r *releasing) apply(version, sum string, change func(*adminv1.StartRollout
 	return r.s.StartRollout(r.t.Context(), req)
 }
 
-// ends waits until a rollout has ended.
-func (r *releasing) ends(id, phase string) {
+// waitEnded waits until a rollout has ended.
+func (r *releasing) waitEnded(id, phase string) {
 	r.t.Helper()
 	eventually(r.t, "the rollout is "+phase, func() error {
 		if x := r.Node.Catalog().Rollout(id); x.GetPhase() != phase {
@@ -378,8 +379,8 @@ func (r *releasing) ends(id, phase string) {
 
 const everywhere = `{name: all, groups: ["**"]}`
 
-// release promotes refs as "stable" to all groups.
-func (s *site) release(urgent bool, refs ...string) startedRollout {
+// promoteToStable promotes refs as "stable" to all groups.
+func (s *site) promoteToStable(urgent bool, refs ...string) startedRollout {
 	s.t.Helper()
 	got, err := s.admin.StartRollout(s.t.Context(), &adminv1.StartRolloutRequest{Refs: refs, As: "stable", Urgent: urgent})
 	must(s.t, err)
@@ -389,11 +390,11 @@ func (s *site) release(urgent bool, refs ...string) startedRollout {
 // preflight returns what a promotion of a tag within its repository says of the shadow mode before it starts.
 func (l *live) preflight(ref string) string {
 	l.t.Helper()
-	rec, _ := l.Node.Catalog().Get(at(ref))
+	rec, _ := l.Node.Catalog().Get(refOf(ref))
 	resp := &adminv1.StartRolloutResponse{Rollout: promotion.Planned(l.Node.Catalog(), &catalogv1.Rollout{
 		Plan: &catalogv1.Plan{Waves: []*catalogv1.Wave{{Name: "one", Groups: []string{"hq", "hq/gd"}}}},
-		Items: []*catalogv1.RolloutItem{{Repository: at(ref).Repository, Tag: at(ref).Tag, SourceRepository: at(ref).Repository,
-			SourceTag: at(ref).Tag, Target: rec.GetTarget()}},
+		Items: []*catalogv1.RolloutItem{{Repository: refOf(ref).Repository, Tag: refOf(ref).Tag, SourceRepository: refOf(ref).Repository,
+			SourceTag: refOf(ref).Tag, Target: rec.GetTarget()}},
 	}, "ann")}
 	l.admin.Planner.Preview(l.t.Context(), resp, "ann")
 	var said []string

@@ -36,16 +36,16 @@ import (
 	"github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// issuing is a fabric whose headquarters issues certificates.
-type issuing struct {
+// issuingFabric is a fabric whose headquarters issues certificates.
+type issuingFabric struct {
 	t    *testing.T
 	ca   string
 	life time.Duration
-	hq   *joined
+	hq   *joinedSite
 }
 
-// joined is a site of such a fabric.
-type joined struct {
+// joinedSite is a site of such a fabric.
+type joinedSite struct {
 	*Agent
 	t    *testing.T
 	file string
@@ -57,10 +57,10 @@ type joined struct {
 // allowedCheck is the address that the checks of rollouts may ask.
 const allowedCheck = "https://metrics.example.com"
 
-// newIssuing starts headquarters, as from nothing. Certificates are valid for life.
-func newIssuing(t *testing.T, life time.Duration) *issuing {
+// newIssuingFabric starts headquarters, as from nothing. Certificates are valid for life.
+func newIssuingFabric(t *testing.T, life time.Duration) *issuingFabric {
 	t.Helper()
-	f := &issuing{t: t, ca: filepath.Join(t.TempDir(), "ca"), life: life}
+	f := &issuingFabric{t: t, ca: filepath.Join(t.TempDir(), "ca"), life: life}
 	must(t, identity.InitCA(f.ca, "example.com"))
 	site := enroll.Site{Dir: t.TempDir(), DataDir: t.TempDir(), Group: "hq", Name: "hq-a", TrustDomain: "example.com",
 		Host: newHost(t), Registry: config.Registry{Type: "none"}, Authority: f.ca}
@@ -70,14 +70,14 @@ func newIssuing(t *testing.T, life time.Duration) *issuing {
 	text = bytes.Replace(text, []byte("checks: []"), []byte("checks: ["+allowedCheck+"]"), 1)
 	file := filepath.Join(site.Dir, enroll.ConfigFile)
 	must(t, os.WriteFile(file, text, 0o600))
-	f.limit(file)
-	f.hq = &joined{t: t, file: file}
+	f.setCertificateLifetime(file)
+	f.hq = &joinedSite{t: t, file: file}
 	f.hq.start()
 	return f
 }
 
-// limit sets how long the certificates are valid that a member of headquarters issues.
-func (f *issuing) limit(file string) {
+// setCertificateLifetime sets how long the certificates are valid that a member of headquarters issues.
+func (f *issuingFabric) setCertificateLifetime(file string) {
 	f.t.Helper()
 	text, err := os.ReadFile(file)
 	if err == nil {
@@ -88,7 +88,7 @@ func (f *issuing) limit(file string) {
 }
 
 // start runs the agent of a configuration until the test ends or stop is called.
-func (s *joined) start() {
+func (s *joinedSite) start() {
 	s.t.Helper()
 	text, err := os.ReadFile(s.file)
 	must(s.t, err)
@@ -99,7 +99,7 @@ func (s *joined) start() {
 }
 
 // token makes a token, and returns how a site joins with it.
-func (f *issuing) token(group, site string, valid time.Duration, hosts ...string) *enroll.Enrollment {
+func (f *issuingFabric) token(group, site string, valid time.Duration, hosts ...string) *enroll.Enrollment {
 	f.t.Helper()
 	token := enroll.NewToken()
 	var r *adminv1.CreateTokenResponse
@@ -114,19 +114,19 @@ func (f *issuing) token(group, site string, valid time.Duration, hosts ...string
 }
 
 // join lets a site join, and waits until it is attached.
-func (f *issuing) join(group, site string) *joined {
+func (f *issuingFabric) join(group, site string) *joinedSite {
 	f.t.Helper()
 	file, err := f.token(group, site, time.Hour).Enroll(f.t.Context())
 	if err != nil {
 		f.t.Fatalf("%s: %v", site, err)
 	}
-	s := &joined{t: f.t, file: file}
+	s := &joinedSite{t: f.t, file: file}
 	s.start()
-	s.attached()
+	s.waitAttached()
 	return s
 }
 
-func (s *joined) attached() {
+func (s *joinedSite) waitAttached() {
 	s.t.Helper()
 	eventually(s.t, s.Config.Site+" is attached", func() error {
 		if r := s.Node.Roster(); r.Root == "" || r.Parent == "" {
@@ -136,8 +136,8 @@ func (s *joined) attached() {
 	})
 }
 
-// issues waits until a member of headquarters has the current authority, and it is the one whose key is given.
-func (s *joined) issues(key []byte) {
+// waitAuthority waits until a member of headquarters has the current authority, and it is the one whose key is given.
+func (s *joinedSite) waitAuthority(key []byte) {
 	s.t.Helper()
 	eventually(s.t, s.Config.Site+" issues certificates", func() error {
 		a, err := s.issuer.Authority(s.t.Context())
@@ -148,7 +148,7 @@ func (s *joined) issues(key []byte) {
 	})
 }
 
-func (s *joined) voters(n int) {
+func (s *joinedSite) voters(n int) {
 	s.t.Helper()
 	eventually(s.t, s.Config.Site+" has a root", func() error {
 		servers := s.Node.Servers()
@@ -164,8 +164,8 @@ func (s *joined) voters(n int) {
 	})
 }
 
-// certified waits until a site has a certificate of an authority, and trusts so many.
-func (s *joined) certified(key []byte, trusted int) {
+// waitCertificate waits until a site has a certificate of an authority, and trusts so many.
+func (s *joinedSite) waitCertificate(key []byte, trusted int) {
 	s.t.Helper()
 	eventually(s.t, s.Config.Site+" has a certificate of the new authority", func() error {
 		if got := s.Identity.Certificate().Leaf.AuthorityKeyId; !bytes.Equal(got, key) || len(s.Identity.Authorities()) != trusted {
@@ -176,7 +176,7 @@ func (s *joined) certified(key []byte, trusted int) {
 }
 
 // restartWith replaces a part of a site's configuration.
-func (s *joined) restartWith(old, text string) {
+func (s *joinedSite) restartWith(old, text string) {
 	s.stop()
 	was, err := os.ReadFile(s.file)
 	must(s.t, err)
@@ -184,9 +184,8 @@ func (s *joined) restartWith(old, text string) {
 	s.start()
 }
 
-// revoke revokes the certificates of a site or user, or undoes that.
-// revoke revokes the certificates that were issued until now.
-func (f *issuing) revoke(req *adminv1.RevokeRequest) {
+// revoke revokes the certificates that a site or user has got until now, or undoes that.
+func (f *issuingFabric) revoke(req *adminv1.RevokeRequest) {
 	f.t.Helper()
 	tick(f.t)
 	if _, err := f.hq.admin.Revoke(f.t.Context(), req); err != nil {
@@ -194,28 +193,28 @@ func (f *issuing) revoke(req *adminv1.RevokeRequest) {
 	}
 }
 
-// members lets two more sites join headquarters, and returns all three when each has the authority.
-func (f *issuing) members() (all [3]*joined) {
+// addMembers lets two more sites join headquarters, and returns all three when each has the authority.
+func (f *issuingFabric) addMembers() (all [3]*joinedSite) {
 	f.t.Helper()
 	all[0] = f.hq
 	for i, site := range []string{"hq-b", "hq-c"} {
 		file, err := f.token("hq", site, time.Hour).Enroll(f.t.Context())
 		must(f.t, err)
-		all[i+1] = &joined{t: f.t, file: file}
+		all[i+1] = &joinedSite{t: f.t, file: file}
 		all[i+1].start()
 		if got := all[i+1].Config.Authority.Lifetime; got != f.life {
 			f.t.Errorf("%s issues certificates for %s, not for %s", site, got, f.life)
 		}
 	}
 	for _, s := range all {
-		s.issues(nil)
+		s.waitAuthority(nil)
 		s.voters(len(all))
 	}
 	return all
 }
 
 // asThief returns the context of a call of somebody who has the key of the authority and uses the name of a member.
-func (f *issuing) asThief() context.Context {
+func (f *issuingFabric) asThief() context.Context {
 	f.t.Helper()
 	dir := f.t.TempDir()
 	must(f.t, identity.Issue(f.ca, f.hq.Identity.ID(), identity.IssueOptions{OutDir: dir}))
@@ -225,14 +224,14 @@ func (f *issuing) asThief() context.Context {
 		HandshakeComplete: true, PeerCertificates: []*x509.Certificate{pair.Leaf}}}})
 }
 
-// user returns a client of an agent with a new certificate of a user.
-func (f *issuing) user(name string, s *joined) adminv1.AdminServiceClient {
+// userClient returns a client of an agent with a new certificate of a user.
+func (f *issuingFabric) userClient(name string, s *joinedSite) adminv1.AdminServiceClient {
 	f.t.Helper()
 	return adminv1.NewAdminServiceClient(f.connOf(name, s))
 }
 
 // connOf returns a connection to an agent with a new certificate of a user.
-func (f *issuing) connOf(name string, s *joined) grpc.ClientConnInterface {
+func (f *issuingFabric) connOf(name string, s *joinedSite) grpc.ClientConnInterface {
 	f.t.Helper()
 	dir := f.t.TempDir()
 	must(f.t, identity.Issue(f.ca, identity.ID{User: name}, identity.IssueOptions{OutDir: dir}))
@@ -243,7 +242,7 @@ func (f *issuing) connOf(name string, s *joined) grpc.ClientConnInterface {
 }
 
 // tokenOf is token for a user.
-func (f *issuing) tokenOf(c adminv1.AdminServiceClient, group, site string) *enroll.Enrollment {
+func (f *issuingFabric) tokenOf(c adminv1.AdminServiceClient, group, site string) *enroll.Enrollment {
 	f.t.Helper()
 	token := enroll.NewToken()
 	var r *adminv1.CreateTokenResponse
@@ -256,38 +255,38 @@ func (f *issuing) tokenOf(c adminv1.AdminServiceClient, group, site string) *enr
 			DataDir: f.t.TempDir(), Group: group, Name: site, Host: newHost(f.t), Registry: config.Registry{Type: "none"}}}
 }
 
-func (f *issuing) server() *admin.Server { return f.hq.admin }
+func (f *issuingFabric) server() *admin.Server { return f.hq.admin }
 
 // joinWithHosts lets a site join whose embedded registry serves its network. The token ends after a minute.
-func (f *issuing) joinWithHosts(group, site string, hosts ...string) *joined {
+func (f *issuingFabric) joinWithHosts(group, site string, hosts ...string) *joinedSite {
 	f.t.Helper()
 	e := f.token(group, site, time.Minute, hosts...)
 	e.Site.Registry, e.Site.RegistryHosts = config.Registry{Listen: e.Site.Host + ":5000"}, hosts
 	file, err := e.Enroll(f.t.Context())
 	must(f.t, err)
-	s := &joined{t: f.t, file: file}
+	s := &joinedSite{t: f.t, file: file}
 	s.start()
-	s.attached()
+	s.waitAttached()
 	return s
 }
 
 // actors is a fabric in which alice gives all commands: headquarters with two members, of which only the second one has
 // a registry and therefore leads, and a province.
 type actors struct {
-	*issuing
-	second, gd *joined
+	*issuingFabric
+	second, gd *joinedSite
 	image      string // a ref in the registry of the second member
 }
 
 func newActors(t *testing.T) *actors {
 	t.Helper()
-	f := &actors{issuing: newIssuing(t, time.Hour)}
-	with := func(group, site string) *joined {
+	f := &actors{issuingFabric: newIssuingFabric(t, time.Hour)}
+	with := func(group, site string) *joinedSite {
 		e := f.token(group, site, time.Hour)
 		e.Site.Registry = config.Registry{Type: "oci", URL: embeddedRegistry(t)}
 		file, err := e.Enroll(t.Context())
 		must(t, err)
-		s := &joined{t: t, file: file}
+		s := &joinedSite{t: t, file: file}
 		s.start()
 		eventually(t, site+" has a root", func() error {
 			if s.Node.Roster().Root == "" {
@@ -306,7 +305,7 @@ func newActors(t *testing.T) *actors {
 		return cmp.Or(err, errors.New("not yet"))
 	})
 	f.gd = with("hq/gd", "gd-a")
-	f.gd.attached()
+	f.gd.waitAttached()
 	<-f.second.Checks.FirstSweep()
 	f.image = "app/web:1"
 	f.push(f.second)
@@ -314,21 +313,21 @@ func newActors(t *testing.T) *actors {
 }
 
 // push pushes a new image to the registry of a site, which sends no notifications.
-func (f *actors) push(s *joined) {
+func (f *actors) push(s *joinedSite) {
 	f.t.Helper()
 	ref, err := name.ParseReference(strings.TrimPrefix(s.Config.Registry.URL, "http://")+"/"+f.image, name.Insecure)
 	must(f.t, err)
 	img, err := random.Image(1024, 1)
 	if err == nil {
-		err = remote.Write(ref, img, via(f.t))
+		err = remote.Write(ref, img, viaTestNetwork(f.t))
 	}
 	must(f.t, err)
 }
 
 // alice returns a client of an agent with alice's certificate.
-func (f *actors) alice(s *joined) adminv1.AdminServiceClient {
+func (f *actors) alice(s *joinedSite) adminv1.AdminServiceClient {
 	f.t.Helper()
-	return f.user("alice", s)
+	return f.userClient("alice", s)
 }
 
 // propose changes the catalog of headquarters. Its agents may change the record meanwhile.
@@ -339,7 +338,7 @@ func (f *actors) propose(change func() *catalogv1.Change) {
 
 // revision returns that of the image at headquarters.
 func (f *actors) revision() uint64 {
-	rec, _ := f.hq.Node.Catalog().Get(at(f.image))
+	rec, _ := f.hq.Node.Catalog().Get(refOf(f.image))
 	return rec.GetRevision()
 }
 
@@ -389,7 +388,7 @@ func runSecuredAs(t *testing.T, id identity.ID, change ...func(*config.Config)) 
 			f(c)
 		}
 	}
-	site := layAtHome(t, sp)
+	site := prepareAtHome(t, sp)
 	site.settings = strings.Replace(site.settings, "http: {", "http: {tls: {"+pair+"}, ", 1)
 	site.start()
 	s.Agent = site.agent
@@ -410,8 +409,8 @@ func (s *secured) issue(id identity.ID) identity.Files {
 		CA: filepath.Join(dir, identity.CACertFile)}
 }
 
-// as returns a client of the agent's fabric address with a certificate for an ID.
-func (s *secured) as(id identity.ID) treev1.TreeServiceClient {
+// clientAs returns a client of the agent's fabric address with a certificate for an ID.
+func (s *secured) clientAs(id identity.ID) treev1.TreeServiceClient {
 	s.t.Helper()
 	src, err := identity.Load(s.issue(id), nil)
 	must(s.t, err)
@@ -457,11 +456,11 @@ func (f *renewingTree) issue(id identity.ID, life time.Duration) identity.Files 
 	return identity.Files{Cert: out + "/tls.crt", Key: out + "/tls.key", CA: out + "/ca.crt"}
 }
 
-// delivers pushes an image at headquarters, and waits until all sites have it.
-func (f *renewingTree) delivers(ref string) {
+// pushAndWait pushes an image at headquarters, and waits until all sites have it.
+func (f *renewingTree) pushAndWait(ref string) {
 	f.t.Helper()
 	digest := f.sites["hq-a"].push(ref, image(1<<10, 1))
 	for _, s := range f.sites {
-		s.shows(ref, digest)
+		s.waitServes(ref, digest)
 	}
 }

@@ -108,8 +108,8 @@ func (s *site) pullStatus(ref, login string) int {
 	return resp.StatusCode
 }
 
-// answersPull waits until the site's registry answers a pull with a status.
-func (s *site) answersPull(ref, login string, want int) {
+// waitPullStatus waits until the site's registry answers a pull with a status.
+func (s *site) waitPullStatus(ref, login string, want int) {
 	s.t.Helper()
 	eventually(s.t, fmt.Sprintf("%s answers %q with %d for %s", s.name, login, want, ref), func() error {
 		if got := s.pullStatus(ref, login); got != want {
@@ -119,10 +119,10 @@ func (s *site) answersPull(ref, login string, want int) {
 	})
 }
 
-// deliversClosed waits until an account can pull an image, and checks that nobody else can by then.
-func (s *site) deliversClosed(ref, login string) {
+// waitPrivateDelivery waits until an account can pull an image, and checks that nobody else can by then.
+func (s *site) waitPrivateDelivery(ref, login string) {
 	s.t.Helper()
-	s.answersPull(ref, login, http.StatusOK)
+	s.waitPullStatus(ref, login, http.StatusOK)
 	if got := s.pullStatus(ref, ""); got != http.StatusUnauthorized {
 		s.t.Errorf("%s answers a pull of %s without a login with %d", s.name, ref, got)
 	}
@@ -150,8 +150,8 @@ func (s *site) applyPull(value string) string {
 	return strings.Join(resp.GetWarnings(), "\n")
 }
 
-// listsBehind waits until the sites that have not confirmed the accounts are these.
-func (s *site) listsBehind(want ...string) {
+// waitSitesBehind waits until the sites that have not confirmed the accounts are these.
+func (s *site) waitSitesBehind(want ...string) {
 	s.t.Helper()
 	eventually(s.t, fmt.Sprint("the sites that are behind are ", want), func() error {
 		resp, err := s.admin.PullAccounts(s.t.Context(), &adminv1.PullAccountsRequest{})

@@ -110,18 +110,18 @@ func (l *lockedBuffer) reset() {
 // start starts sites, and waits until they are ready.
 func start(t testing.TB, specs ...spec) map[string]*site {
 	t.Helper()
-	sites := lay(t, specs...)
+	sites := prepareSites(t, specs...)
 	for _, sp := range specs {
 		sites[sp.name].start()
 	}
 	for _, sp := range specs {
-		sites[sp.name].ready()
+		sites[sp.name].waitReady()
 	}
 	return sites
 }
 
-// lay prepares sites, but does not start their agents.
-func lay(t testing.TB, specs ...spec) map[string]*site {
+// prepareSites prepares sites, but does not start their agents.
+func prepareSites(t testing.TB, specs ...spec) map[string]*site {
 	t.Helper()
 	sites, groups := map[string]*site{}, map[string][]*site{}
 	for _, sp := range specs {
@@ -139,14 +139,14 @@ func lay(t testing.TB, specs ...spec) map[string]*site {
 	return sites
 }
 
-// layAtHome prepares a single site on the home host.
-func layAtHome(t testing.TB, sp spec) *site {
+// prepareAtHome prepares a single site on the home host.
+func prepareAtHome(t testing.TB, sp spec) *site {
 	t.Helper()
 	sp.atHome = true
-	return lay(t, sp)[sp.name]
+	return prepareSites(t, sp)[sp.name]
 }
 
-func (s *site) ready() {
+func (s *site) waitReady() {
 	s.t.Helper()
 	eventually(s.t, s.name+" is ready", func() error { _, err := s.get("/readyz?verbose"); return err })
 }
@@ -292,20 +292,20 @@ func (s *site) startRegistry(notifies bool) {
 	})
 }
 
-func (s *site) bootsWithClock(wrong time.Duration) {
+func (s *site) restartWithClock(wrong time.Duration) {
 	s.stop()
 	s.host.SetClock(wrong)
 	s.start()
 }
 
-// dies ends the agent and removes its data, which includes an embedded registry.
-func (s *site) dies() {
+// destroy ends the agent and removes its data, which includes an embedded registry.
+func (s *site) destroy() {
 	s.kill()
 	must(s.t, os.RemoveAll(s.dataPath("")))
 }
 
-// lead makes the site the root of its group.
-func (s *site) lead() {
+// becomeRoot makes the site the root of its group.
+func (s *site) becomeRoot() {
 	s.t.Helper()
 	eventually(s.t, s.name+" leads", func() error {
 		if s.agent.Node.IsRoot() {
@@ -333,13 +333,13 @@ func threeMembers(t *testing.T, like spec) (a, b, c *site) {
 		specs = append(specs, like)
 	}
 	sites := start(t, specs...)
-	sites["hq-b"].answersForGroup()
-	sites["hq-b"].treeSays("gd-a", "synced")
+	sites["hq-b"].waitAnswersForGroup()
+	sites["hq-b"].waitSiteState("gd-a", "synced")
 	return sites["hq-a"], sites["hq-b"], sites["hq-c"]
 }
 
-// collects makes an embedded registry collect its garbage all the time.
-const collects = ", gc: {interval: 500ms, grace: 500ms}"
+// collectConstantly makes an embedded registry collect its garbage all the time.
+const collectConstantly = ", gc: {interval: 500ms, grace: 500ms}"
 
 // sharedDirectory returns the configuration keys of embedded registries that share a directory.
 func sharedDirectory(t *testing.T) string { return fmt.Sprintf(", shared: nas, data: %q", t.TempDir()) }
@@ -350,9 +350,9 @@ const quickSweeps = "sweep: {interval: 10s}\n"
 func startKeepingCity(t *testing.T, keep int) (hq, city *site) {
 	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
 	hq, city = sites["hq"], sites["sz"]
-	hq.treeSays("sz", "synced")
+	hq.waitSiteState("sz", "synced")
 	hq.applyGroups(false, fmt.Sprintf("{groups: ['hq/*/*'], subscribe: {keep: %d}}", keep))
-	hq.describes("hq/gd/sz", fmt.Sprint("subscribe.keep ", keep))
+	hq.waitDescription("hq/gd/sz", fmt.Sprint("subscribe.keep ", keep))
 	return hq, city
 }
 

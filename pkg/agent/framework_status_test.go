@@ -31,12 +31,12 @@ import (
 	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
-// reports waits until the site's events contain all words.
-func (s *site) reports(words ...string) {
+// waitEvents waits until the site's events contain all words.
+func (s *site) waitEvents(words ...string) {
 	s.t.Helper()
 	eventually(s.t, "an event at "+s.name, func() error {
 		events, err := s.get("/api/v1/events")
-		return errors.Join(err, says(events, words...))
+		return errors.Join(err, checkContains(events, words...))
 	})
 }
 
@@ -54,8 +54,8 @@ func (s *site) get(page string) (string, error) {
 	return string(body), err
 }
 
-// ask reads a document of the HTTP API. fanoutctl prints the same with -o json.
-func ask[T any](s *site, page string) (doc T, err error) {
+// getDocument reads a document of the HTTP API. fanoutctl prints the same with -o json.
+func getDocument[T any](s *site, page string) (doc T, err error) {
 	body, err := s.get("/api/v1/" + page)
 	if err != nil {
 		return doc, err
@@ -79,11 +79,11 @@ func (s *site) metric(name string) (float64, bool) {
 	return 0, false
 }
 
-// where waits until what the site reports about a ref at a site is as wanted.
-func (s *site) where(ref, at string, want func(view.Site) error) {
+// waitRefStatus waits until what the site reports about a ref at a site is as wanted.
+func (s *site) waitRefStatus(ref, at string, want func(view.Site) error) {
 	s.t.Helper()
 	eventually(s.t, "where "+ref+" at "+at, func() error {
-		doc, err := ask[view.Where](s, "where?ref="+ref)
+		doc, err := getDocument[view.Where](s, "where?ref="+ref)
 		for _, w := range doc.Sites {
 			if w.Site != at {
 				continue
@@ -103,15 +103,15 @@ func inState(state string, words ...string) func(view.Site) error {
 		if w.State != state {
 			return fmt.Errorf("it is not %s", state)
 		}
-		return says(w.Reason, words...)
+		return checkContains(w.Reason, words...)
 	}
 }
 
-// quiet waits until the site reports that all sites have a digest under a ref.
-func (s *site) quiet(ref, digest string) {
+// waitDeliveredEverywhere waits until the site reports that all sites have a digest under a ref.
+func (s *site) waitDeliveredEverywhere(ref, digest string) {
 	s.t.Helper()
 	eventually(s.t, "all sites have "+ref, func() error {
-		doc, err := ask[view.Where](s, "where?ref="+ref)
+		doc, err := getDocument[view.Where](s, "where?ref="+ref)
 		if len(doc.Sites) == 0 {
 			return errors.Join(err, errors.New("no site is known"))
 		}
@@ -124,11 +124,11 @@ func (s *site) quiet(ref, digest string) {
 	})
 }
 
-// treeSays waits until the site reports a state of a site, for a reason that contains all words.
-func (s *site) treeSays(at, state string, words ...string) {
+// waitSiteState waits until the site reports a state of a site, for a reason that contains all words.
+func (s *site) waitSiteState(at, state string, words ...string) {
 	s.t.Helper()
 	eventually(s.t, "tree says "+state+" of "+at, func() error {
-		tree, err := ask[view.Tree](s, "tree")
+		tree, err := getDocument[view.Tree](s, "tree")
 		for _, g := range tree.Groups {
 			for _, m := range g.Members {
 				if m.Site != at {
@@ -137,14 +137,14 @@ func (s *site) treeSays(at, state string, words ...string) {
 				if m.State != state {
 					return fmt.Errorf("%+v", m)
 				}
-				return says(m.Reason+" ("+m.Error+")", words...)
+				return checkContains(m.Reason+" ("+m.Error+")", words...)
 			}
 		}
 		return errors.Join(err, errors.New("the site is not listed"))
 	})
 }
 
-func (s *site) hasNoConflicts() {
+func (s *site) requireNoConflicts() {
 	s.t.Helper()
 	if got, err := s.admin.Conflicts(s.t.Context(), &adminv1.ConflictsRequest{}); err != nil || len(got.GetConflicts()) > 0 {
 		s.t.Errorf("conflicts: %v, %v", got, err)
@@ -165,13 +165,13 @@ func (s *site) status(group string) view.Status {
 func (s *site) requireProblem(cause string, severity view.Severity, words ...string) {
 	s.t.Helper()
 	p := s.waitForProblem(cause)
-	if err := says(p.ID+" "+p.Summary, words...); err != nil || p.Severity != severity {
+	if err := checkContains(p.ID+" "+p.Summary, words...); err != nil || p.Severity != severity {
 		s.t.Errorf("want the severity %s and %q: %+v", severity, words, p)
 	}
 }
 
-// hasProblems waits until the site's metrics have exactly these problems, given by their labels.
-func (s *site) hasProblems(want ...string) {
+// waitProblemMetrics waits until the site's metrics have exactly these problems, given by their labels.
+func (s *site) waitProblemMetrics(want ...string) {
 	s.t.Helper()
 	eventually(s.t, fmt.Sprint("the problems are ", want), func() error {
 		body, err := s.get("/metrics")
@@ -203,9 +203,9 @@ func (s *site) waitForProblem(cause string) (found view.Problem) {
 	return found
 }
 
-// pauses fails the test unless a site waits for at least d after each attempt to deliver a ref that was refused with
-// Retry-After. Its log tells attempts apart, each of which has several requests.
-func (s *site) pauses(ref string, d time.Duration) {
+// requireRetryPause fails the test unless a site waits for at least d after each attempt to deliver a ref that
+// was refused with Retry-After. Its log tells attempts apart, each of which has several requests.
+func (s *site) requireRetryPause(ref string, d time.Duration) {
 	s.t.Helper()
 	found := false
 	for line := range strings.Lines(s.log.String()) {
@@ -233,12 +233,12 @@ func failsWith(words ...string) func(view.Site) error {
 		if !waits && !again || w.Attempts == 0 {
 			return errors.New("it has not failed")
 		}
-		return says(w.Reason, words...)
+		return checkContains(w.Reason, words...)
 	}
 }
 
-// warnsOf returns an error unless doctor names just these likely mistakes.
-func (s *site) warnsOf(want ...string) error {
+// checkWarnings returns an error unless doctor names just these likely mistakes.
+func (s *site) checkWarnings(want ...string) error {
 	answers, err := s.admin.Doctor(s.t.Context(), &adminv1.DoctorRequest{})
 	must(s.t, err)
 	r, err := answers.Recv()
@@ -252,7 +252,7 @@ func (s *site) warnsOf(want ...string) error {
 	if len(warned) != len(want) {
 		return fmt.Errorf("doctor warns of %q", warned)
 	}
-	return says(strings.Join(warned, "\n"), want...)
+	return checkContains(strings.Join(warned, "\n"), want...)
 }
 
 // metricName finds a metric's name in a description or an expression.
@@ -347,13 +347,13 @@ func reasonOf(n ast.Node) ast.Expr {
 
 const registryReady = "/readyz?for=registry"
 
-func (s *site) offersRegistry() {
+func (s *site) waitRegistryOffered() {
 	s.t.Helper()
 	within(s.t, 10*time.Minute, s.name+" offers its registry", func() error { _, err := s.get(registryReady); return err })
 }
 
-// hidesRegistry checks that a site does not offer its registry for a time.
-func (s *site) hidesRegistry(long time.Duration) {
+// requireRegistryHidden checks that a site does not offer its registry for a time.
+func (s *site) requireRegistryHidden(long time.Duration) {
 	s.t.Helper()
 	for end := time.Now().Add(long); time.Now().Before(end); time.Sleep(time.Second) {
 		if _, err := s.get(registryReady); err == nil {
@@ -362,8 +362,8 @@ func (s *site) hidesRegistry(long time.Duration) {
 	}
 }
 
-// received returns how many bytes of blobs sites have got from others.
-func received(sites ...*site) (n float64) {
+// receivedBytes returns how many bytes of blobs sites have got from others.
+func receivedBytes(sites ...*site) (n float64) {
 	for _, s := range sites {
 		upstream, _ := s.metric(`fanout_transfer_received_bytes_total{source="upstream"}`)
 		member, _ := s.metric(`fanout_transfer_received_bytes_total{source="fellow"}`)
@@ -372,8 +372,8 @@ func received(sites ...*site) (n float64) {
 	return n
 }
 
-// sum returns the sum of a metric at some sites.
-func sum(name string, sites ...*site) (n float64) {
+// sumMetric returns the sum of a metric at some sites.
+func sumMetric(name string, sites ...*site) (n float64) {
 	for _, s := range sites {
 		v, _ := s.metric(name)
 		n += v
@@ -402,17 +402,17 @@ func (s *site) member(match func(*adminv1.MemberInfo) bool) (found *adminv1.Memb
 
 func leadsGroup(m *adminv1.MemberInfo) bool { return m.GetRole() == "root" }
 
-// notReady waits until /readyz fails with some words.
-func (s *site) notReady(words ...string) {
+// waitNotReady waits until /readyz fails with some words.
+func (s *site) waitNotReady(words ...string) {
 	s.t.Helper()
 	eventually(s.t, s.name+" is not ready", func() error {
 		_, err := s.get("/readyz?verbose")
-		return says(fmt.Sprint(err), append(words, "503")...)
+		return checkContains(fmt.Sprint(err), append(words, "503")...)
 	})
 }
 
-// warnings returns how many events of a site have a reason.
-func (s *site) warnings(reason string) int {
+// countEvents returns how many events of a site have a reason.
+func (s *site) countEvents(reason string) int {
 	events, err := s.get("/api/v1/events")
 	must(s.t, err)
 	return strings.Count(events, `"`+reason+`"`)
@@ -420,8 +420,8 @@ func (s *site) warnings(reason string) int {
 
 var askMembers = &adminv1.VersionRequest{Members: true, Confirm: true}
 
-// answersForGroup waits until a client would choose a member of three.
-func (s *site) answersForGroup() {
+// waitAnswersForGroup waits until a client would choose a member of three.
+func (s *site) waitAnswersForGroup() {
 	s.t.Helper()
 	eventually(s.t, s.name+" is ready for clients", func() error {
 		v, err := s.admin.Version(s.t.Context(), askMembers)
@@ -432,20 +432,20 @@ func (s *site) answersForGroup() {
 	})
 }
 
-// describes waits until the description of a group has some words, with single spaces between the columns.
-func (s *site) describes(group string, words ...string) {
+// waitDescription waits until the description of a group has some words, with single spaces between the columns.
+func (s *site) waitDescription(group string, words ...string) {
 	s.t.Helper()
 	eventually(s.t, "describe "+group, func() error {
 		d, err := s.admin.Describe(s.t.Context(), &adminv1.DescribeRequest{Name: group})
 		if err != nil {
 			return err
 		}
-		return says(strings.Join(strings.Fields(view.DescribeOf(d).Text(view.Style{})), " "), words...)
+		return checkContains(strings.Join(strings.Fields(view.DescribeOf(d).Text(view.Style{})), " "), words...)
 	})
 }
 
-// lists returns an error unless a digest is listed as the loser of a conflict.
-func (s *site) lists(loser string) error {
+// checkConflictLoser returns an error unless a digest is listed as the loser of a conflict.
+func (s *site) checkConflictLoser(loser string) error {
 	got, err := s.admin.Conflicts(s.t.Context(), &adminv1.ConflictsRequest{})
 	for _, c := range got.GetConflicts() {
 		if c.GetLoser().GetDigest() == loser {
@@ -455,15 +455,15 @@ func (s *site) lists(loser string) error {
 	return errors.Join(err, fmt.Errorf("%s has lost no conflict: %v", loser, got))
 }
 
-// whySays checks the answer of why, and its fix.
-func (s *site) whySays(ref, at string, words ...string) {
+// requireWhy checks the answer of why, and its fix.
+func (s *site) requireWhy(ref, at string, words ...string) {
 	s.t.Helper()
 	why, err := s.admin.Why(s.t.Context(), &adminv1.WhyRequest{Ref: ref, Site: at})
-	must(s.t, errors.Join(err, says(why.GetAnswer()+" "+why.GetMend(), words...)))
+	must(s.t, errors.Join(err, checkContains(why.GetAnswer()+" "+why.GetMend(), words...)))
 }
 
-// doctorSays waits until one of doctor's checks has a name, a state and some words.
-func (s *site) doctorSays(name, state string, words ...string) {
+// waitDoctorCheck waits until one of doctor's checks has a name, a state and some words.
+func (s *site) waitDoctorCheck(name, state string, words ...string) {
 	s.t.Helper()
 	eventually(s.t, "doctor checks "+name, func() error {
 		answers, err := s.admin.Doctor(s.t.Context(), &adminv1.DoctorRequest{})
@@ -475,7 +475,7 @@ func (s *site) doctorSays(name, state string, words ...string) {
 		must(s.t, err)
 		for _, c := range r.GetChecks() {
 			if c.GetName() == name && c.GetState() == state {
-				return says(c.String(), words...)
+				return checkContains(c.String(), words...)
 			}
 		}
 		return fmt.Errorf("its checks are %v", r)
@@ -511,8 +511,8 @@ func (s *site) groups() map[string]*adminv1.TreeGroup {
 	return byPath
 }
 
-// describesSharing waits until the site describes a member as sharing its registry with some others.
-func (s *site) describesSharing(member string, with ...string) {
+// waitSharing waits until the site describes a member as sharing its registry with some others.
+func (s *site) waitSharing(member string, with ...string) {
 	s.t.Helper()
 	eventually(s.t, "describe "+member, func() error {
 		resp, err := s.admin.Describe(s.t.Context(), &adminv1.DescribeRequest{Name: "site/" + member})
@@ -526,8 +526,8 @@ func (s *site) describesSharing(member string, with ...string) {
 	})
 }
 
-// doesNotFit waits until the site says that "c" lacks space for a ref. lacks is the beginning of the figure.
-func (s *site) doesNotFit(ref, lacks string) {
+// waitLacksSpace waits until the site says that "c" lacks space for a ref. lacks is the beginning of the figure.
+func (s *site) waitLacksSpace(ref, lacks string) {
 	s.t.Helper()
-	s.where(ref, "c", inState("failed", "is full, and the image needs "+lacks))
+	s.waitRefStatus(ref, "c", inState("failed", "is full, and the image needs "+lacks))
 }

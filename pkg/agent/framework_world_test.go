@@ -220,8 +220,8 @@ func httpClient(t testing.TB) *http.Client {
 	return &http.Client{Transport: tr}
 }
 
-// via is the option with which package remote reaches the registries of a test.
-func via(t testing.TB) remote.Option { return remote.WithTransport(transport(t)) }
+// viaTestNetwork is the option with which package remote reaches the registries of a test.
+func viaTestNetwork(t testing.TB) remote.Option { return remote.WithTransport(transport(t)) }
 
 func registryClient(t testing.TB, cfg registry.Config) *registry.Client {
 	t.Helper()

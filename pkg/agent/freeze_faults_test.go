@@ -63,34 +63,34 @@ func (c frozenLoss) run(t *testing.T) {
 		c.members = []spec{{}}
 	}
 	hq, gd, city := startWithCity(t, c.members...)
-	hq.stage()
+	hq.setStagedPolicy()
 	img := image(100, 1)
-	had := map[string]string{"app/web:main": hq.push("app/web:main", img), "app/old:1": hq.build("app/old", "1"),
-		"app/same:1": hq.build("app/same", "1"), "app/tool:3": hq.build("app/tool", "1", "2", "3"), liveRef: hq.build("prod/web", "1")}
+	had := map[string]string{"app/web:main": hq.push("app/web:main", img), "app/old:1": hq.pushBuilds("app/old", "1"),
+		"app/same:1": hq.pushBuilds("app/same", "1"), "app/tool:3": hq.pushBuilds("app/tool", "1", "2", "3"), liveRef: hq.pushBuilds("prod/web", "1")}
 	signature := hq.sign("app/web", img.Manifest, "ok")
-	hq.promote("prod/web:1", "live", oneWave).ends(catalog.RolloutSucceeded)
-	city.settlesOn("app/tool", "2 3")
+	hq.promote("prod/web:1", "live", oneWave).waitEnded(catalog.RolloutSucceeded)
+	city.requireSettledTags("app/tool", "2 3")
 	if c.itself {
-		city.freezes(c.frozen, time.Hour)
+		city.freezeGroup(c.frozen, time.Hour)
 	} else {
-		hq.freezes(c.frozen, time.Hour)
+		hq.freezeGroup(c.frozen, time.Hour)
 	}
 	time.Sleep(time.Second)
 	if c.city {
-		city.dies()
+		city.destroy()
 	}
 
-	now := map[string]string{"app/new:1": hq.build("app/new", "1", "1"), "app/tool:6": hq.build("app/tool", "4", "5", "6")}
+	now := map[string]string{"app/new:1": hq.pushBuilds("app/new", "1", "1"), "app/tool:6": hq.pushBuilds("app/tool", "4", "5", "6")}
 	for range 12 { // more than a record's history
-		now["app/web:main"] = hq.build("app/web", "main")
+		now["app/web:main"] = hq.pushBuilds("app/web", "main")
 	}
 	hq.unpublish("app/old:1")
 	for i := 2; i < 7 && c.frozen != "hq"; i++ { // so many that the first ones settle
-		now[liveRef] = hq.build("prod/web", fmt.Sprint(i))
-		hq.promote(fmt.Sprint("prod/web:", i), "live", oneWave).ends(catalog.RolloutSucceeded)
+		now[liveRef] = hq.pushBuilds("prod/web", fmt.Sprint(i))
+		hq.promote(fmt.Sprint("prod/web:", i), "live", oneWave).waitEnded(catalog.RolloutSucceeded)
 	}
 	if c.province {
-		gd.dies()
+		gd.destroy()
 		hq.stop() // so the city reaches the new province before that has its freezes
 		gd.start()
 	}
@@ -110,25 +110,25 @@ func (c frozenLoss) run(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 	}
 
-	city.settlesOn("app/tool", "2 3")
+	city.requireSettledTags("app/tool", "2 3")
 	for ref, digest := range had {
-		city.shows(ref, digest)
+		city.waitServes(ref, digest)
 		if c.frozen == "hq/gd" {
-			gd.shows(ref, digest)
+			gd.waitServes(ref, digest)
 		}
 	}
-	city.hasReferrers("app/web", img.Manifest, signature)
-	must(t, city.gone("app/new:1"))
-	hq.treeSays(city.name, "synced")
-	hq.where("app/web:main", city.name, inState("held", "the fair"))
+	city.waitReferrers("app/web", img.Manifest, signature)
+	must(t, city.checkGone("app/new:1"))
+	hq.waitSiteState(city.name, "synced")
+	hq.waitRefStatus("app/web:main", city.name, inState("held", "the fair"))
 
-	hq.freezes(c.frozen, 0)
+	hq.freezeGroup(c.frozen, 0)
 	for ref, digest := range now {
-		city.shows(ref, digest)
+		city.waitServes(ref, digest)
 	}
-	city.loses("app/old:1")
-	city.settlesOn("app/tool", "5 6")
-	hq.treeSays(city.name, "synced")
+	city.waitGone("app/old:1")
+	city.requireSettledTags("app/tool", "5 6")
+	hq.waitSiteState(city.name, "synced")
 	forgetFreezes(hq, gd, city)
 }
 
@@ -147,22 +147,22 @@ func forgetFreezes(sites ...*site) {
 func TestFreeze_ReleaseWasOnItsWay(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		hq, gd, city := startWithCity(t, spec{})
-		had := hq.build("app/web", "main")
-		city.shows("app/web:main", had)
+		had := hq.pushBuilds("app/web", "main")
+		city.waitServes("app/web:main", had)
 		hq.stopLink(frozenCity)
 		stopped := hq.push("app/web:main", image(200<<10, 1))
 		time.Sleep(time.Minute)
-		hq.freezes(frozenCity, 10*time.Minute)
+		hq.freezeGroup(frozenCity, 10*time.Minute)
 		time.Sleep(time.Minute)
-		city.dies()
+		city.destroy()
 		_, err := hq.admin.SetBudgets(t.Context(), &adminv1.SetBudgetsRequest{})
 		must(t, err)
 		city.start()
-		city.settlesOn("app/web", "main")
-		city.shows("app/web:main", had)
+		city.requireSettledTags("app/web", "main")
+		city.waitServes("app/web:main", had)
 
 		time.Sleep(8 * time.Minute)
-		city.shows("app/web:main", stopped)
+		city.waitServes("app/web:main", stopped)
 		forgetFreezes(hq, gd, city)
 	})
 }
@@ -173,10 +173,10 @@ func TestFreeze_ImageIsLost(t *testing.T) {
 		all := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true}, spec{name: "gd-a", group: "hq/gd"})
 		hq, gd, img := all["hq-a"], all["gd-a"], image(100, 1)
 		hq.faulty.SetProject("app", harbortest.Project{})
-		gd.shows("app/web:main", hq.push("app/web:main", img))
-		hq.freezes("hq/gd", time.Hour)
-		gd.dies()
-		newer := hq.build("app/web", "main")
+		gd.waitServes("app/web:main", hq.push("app/web:main", img))
+		hq.freezeGroup("hq/gd", time.Hour)
+		gd.destroy()
+		newer := hq.pushBuilds("app/web", "main")
 		time.Sleep(time.Minute)
 		hq.stop()
 		hq.faulty.RemoveManifest("app/web", img.Manifest.Digest)
@@ -186,11 +186,11 @@ func TestFreeze_ImageIsLost(t *testing.T) {
 		must(t, os.RemoveAll(hq.dataPath("store/spool")))
 		hq.start()
 		gd.start()
-		gd.settlesOn("app/web", "")
-		hq.treeSays("gd-a", "degraded", "app/web:main had before the freeze")
-		hq.freezes("hq/gd", 0)
-		gd.shows("app/web:main", newer)
-		hq.treeSays("gd-a", "synced")
+		gd.requireSettledTags("app/web", "")
+		hq.waitSiteState("gd-a", "degraded", "app/web:main had before the freeze")
+		hq.freezeGroup("hq/gd", 0)
+		gd.waitServes("app/web:main", newer)
+		hq.waitSiteState("gd-a", "synced")
 	})
 }
 
@@ -198,41 +198,41 @@ func TestFreeze_ImageIsLost(t *testing.T) {
 func TestFreeze_ChangesAreRemembered(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		hq, _, city := startWithCity(t, spec{})
-		good, bad := hq.build("app/web", "main"), hq.build("app/web", "main")
-		city.shows("app/web:main", bad)
-		hq.freezes(frozenCity, time.Hour)
-		newest := hq.build("app/web", "main")
+		good, bad := hq.pushBuilds("app/web", "main"), hq.pushBuilds("app/web", "main")
+		city.waitServes("app/web:main", bad)
+		hq.freezeGroup(frozenCity, time.Hour)
+		newest := hq.pushBuilds("app/web", "main")
 		_, err := hq.admin.SetFreeze(t.Context(), &adminv1.SetFreezeRequest{Group: frozenCity, Exception: &catalogv1.FreezeException{
 			Rollout: "r1", Returns: []*catalogv1.FrozenReturn{{Repository: "app/web", Tag: "main", Digest: bad, Before: good}}}})
 		must(t, err)
 		time.Sleep(time.Second)
-		city.dies()
+		city.destroy()
 		city.start()
-		city.shows("app/web:main", good)
+		city.waitServes("app/web:main", good)
 
-		hq.freezes(frozenCity, 0)
-		city.dies()
+		hq.freezeGroup(frozenCity, 0)
+		city.destroy()
 		city.start()
-		city.shows("app/web:main", newest)
+		city.waitServes("app/web:main", newest)
 	})
 }
 
 // TestFreeze_ImageIsNotCollected: headquarters keeps a replaced image for as long as a frozen group may need it.
 func TestFreeze_ImageIsNotCollected(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
-		all := start(t, spec{name: "hq-a", group: "hq", keys: collects, extra: "holds: {duration: 1m}\n"},
+		all := start(t, spec{name: "hq-a", group: "hq", keys: collectConstantly, extra: "holds: {duration: 1m}\n"},
 			spec{name: "gd-a", group: "hq/gd"})
 		hq, img := all["hq-a"], image(100, 1)
-		hq.quiet("app/web:main", hq.push("app/web:main", img))
-		hq.freezes("hq/gd", time.Hour)
-		hq.build("app/web", "main")
-		hq.where("app/web:main", "gd-a", inState("held"))
-		hq.collected()
+		hq.waitDeliveredEverywhere("app/web:main", hq.push("app/web:main", img))
+		hq.freezeGroup("hq/gd", time.Hour)
+		hq.pushBuilds("app/web", "main")
+		hq.waitRefStatus("app/web:main", "gd-a", inState("held"))
+		hq.waitCollected()
 		time.Sleep(2 * time.Minute) // every replaced image stays for holds.duration
-		if !hq.stores(img) {
+		if !hq.storesImage(img) {
 			t.Error("the image was collected during the freeze")
 		}
-		hq.freezes("hq/gd", 0)
-		until(t, "the image is collected", func() bool { return !hq.stores(img) })
+		hq.freezeGroup("hq/gd", 0)
+		until(t, "the image is collected", func() bool { return !hq.storesImage(img) })
 	})
 }

@@ -25,10 +25,10 @@ func testFreeze(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq, gd, city := tree["hq"], tree["hq/gd"], tree["hq/gd/sz"]
 	one := hq.push("app/web:1")
-	city.shows("app/web:1", one)
-	city.state("app/web:1", "")
+	city.waitServes("app/web:1", one)
+	city.waitRefState("app/web:1", "")
 	until := time.Now().Add(time.Hour)
-	gd.must(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: &catalogv1.Freeze{
+	gd.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: &catalogv1.Freeze{
 		Group: "hq/gd", Reason: "the fair", By: "user/li", Until: timestamppb.New(until),
 	}}}})
 	eventually(t, "the city knows the freeze", func() error {
@@ -66,15 +66,15 @@ func testFreeze(t *testing.T) {
 	told("GroupFrozen", "hq/gd is frozen until "+until.UTC().Format(time.RFC3339)+" by user/li: the fair")
 	two := hq.push("app/web:1")
 	for _, l := range []*live{gd, city} {
-		l.state("app/web:1", "held", "frozen in hq/gd by user/li until ", "the fair")
-		l.holdsContent("app/web:1", two)
-		if d := l.shown("app/web:1"); d != one {
+		l.waitRefState("app/web:1", "held", "frozen in hq/gd by user/li until ", "the fair")
+		l.waitHeld("app/web:1", two)
+		if d := l.servedDigest("app/web:1"); d != one {
 			t.Errorf("%s shows %s, want %s", l.Config.Group, d, one)
 		}
 	}
 	eventually(t, "headquarters reports the reason", func() error {
-		raw, _ := hq.desired.Record(at("app/web:1"))
-		for _, s := range hq.overview.Where(at("app/web:1"), raw).GetSites() {
+		raw, _ := hq.desired.Record(refOf("app/web:1"))
+		for _, s := range hq.overview.Where(refOf("app/web:1"), raw).GetSites() {
 			if frozen := s.GetGroup() != "hq"; (s.GetState() == "held" && strings.Contains(s.GetReason(), "the fair")) != frozen {
 				return fmt.Errorf("of %s: %s: %s", s.GetGroup(), s.GetState(), s.GetReason())
 			}
@@ -93,8 +93,8 @@ func testFreeze(t *testing.T) {
 	}
 	told("GroupThawed", "hq/gd")
 	for _, l := range []*live{gd, city} {
-		l.shows("app/web:1", two)
-		l.state("app/web:1", "")
+		l.waitServes("app/web:1", two)
+		l.waitRefState("app/web:1", "")
 	}
 }
 
@@ -106,10 +106,10 @@ func testFreezeFromAbove(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq, city := tree["hq"], tree["hq/gd/sz"]
 	good, kept := hq.push("app/web:1"), hq.push("app/db:1")
-	city.shows("app/web:1", good)
+	city.waitServes("app/web:1", good)
 	bad := hq.push("app/web:1")
-	city.shows("app/web:1", bad)
-	city.shows("app/db:1", kept)
+	city.waitServes("app/web:1", bad)
+	city.waitServes("app/db:1", kept)
 	ask := func(req *adminv1.SetFreezeRequest) *adminv1.SetFreezeResponse {
 		t.Helper()
 		var resp *adminv1.SetFreezeResponse
@@ -125,12 +125,12 @@ func testFreezeFromAbove(t *testing.T) {
 		t.Errorf("the freeze: %v", f)
 	}
 	fixed, newer := hq.push("app/web:1"), hq.push("app/db:1")
-	city.state("app/web:1", "held", "frozen in hq/gd/sz by local at hq until ", "the fair")
-	city.state("app/db:1", "held", "frozen in hq/gd/sz")
+	city.waitRefState("app/web:1", "held", "frozen in hq/gd/sz by local at hq until ", "the fair")
+	city.waitRefState("app/db:1", "held", "frozen in hq/gd/sz")
 	ask(&adminv1.SetFreezeRequest{Exception: &catalogv1.FreezeException{Rollout: "r1", Reason: "it leaks", Returns: []*catalogv1.FrozenReturn{
 		{Repository: "app/web", Tag: "1", Digest: bad, Before: good}}}})
-	city.shows("app/web:1", good)
-	city.state("app/web:1", "held", "frozen in hq/gd/sz")
+	city.waitServes("app/web:1", good)
+	city.waitRefState("app/web:1", "held", "frozen in hq/gd/sz")
 	eventually(t, "the tree explains it", func() error {
 		for _, g := range hq.overview.Tree("hq/gd/sz").GetGroups() {
 			if strings.Contains(g.GetReason(), "(the fair), except for images that were rolled back: rollout r1 by local at hq (it leaks)") {
@@ -139,15 +139,15 @@ func testFreezeFromAbove(t *testing.T) {
 		}
 		return fmt.Errorf("%v", hq.overview.Tree("hq/gd/sz").GetGroups())
 	})
-	if d := city.shown("app/db:1"); d != kept {
+	if d := city.servedDigest("app/db:1"); d != kept {
 		t.Errorf("the city shows %s, want %s", d, kept)
 	}
 	ask(&adminv1.SetFreezeRequest{Thaw: true})
 	if all, _, _ := hq.Events.Since(0); !strings.Contains(fmt.Sprint(all), "hq/gd/sz, by local") {
 		t.Errorf("no event of headquarters names who thawed the city: %v", all)
 	}
-	city.shows("app/db:1", newer)
-	city.shows("app/web:1", fixed)
+	city.waitServes("app/db:1", newer)
+	city.waitServes("app/web:1", fixed)
 }
 
 // TestFreeze_NewerPolicy: headquarters names the tags that a policy lets change before a freeze ends, also if the policy is
@@ -158,12 +158,12 @@ func testFreezeNewerPolicy(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	hq.push("app/web:1")
-	gd.shows("prod/web:2", hq.push("prod/web:2"))
-	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{
+	gd.waitServes("prod/web:2", hq.push("prod/web:2"))
+	hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{
 		{Name: "releases", Repositories: []string{"prod/**"}, Delivery: catalog.DeliveryStaged, MaxFreeze: durationpb.New(time.Minute)},
 	}}}})
 	hq.push("prod/web:1") // only headquarters shows it
-	gd.state("prod/web:1", "held")
+	gd.waitRefState("prod/web:1", "held")
 	for group, want := range map[string]string{"hq/gd": "1 prod/web:2", "hq": "2 prod/web:1"} {
 		eventually(t, "a freeze of "+group, func() error {
 			r, err := hq.admin.SetFreeze(t.Context(), &adminv1.SetFreezeRequest{
@@ -194,35 +194,35 @@ func testFreezeRolledBackBelowANewerRelease(t *testing.T) {
 	const web, db = "prod/web:live", "prod/db:live"
 	show := func(l *live, images [2]string) {
 		t.Helper()
-		l.shows(web, images[0])
-		l.shows(db, images[1])
+		l.waitServes(web, images[0])
+		l.waitServes(db, images[1])
 	}
 	good := [2]string{hq.push(web), hq.push(db)}
 	show(gd, good)
-	hq.stage("prod/**")
-	bad := [2]string(hq.ship("r1", "2", 0, "web", "db"))
+	hq.setStagedPolicy("prod/**")
+	bad := [2]string(hq.pushAndPromote("r1", "2", 0, "web", "db"))
 	show(gd, bad)
-	hq.reaches("r1", catalog.RolloutSucceeded)
-	gd.must(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: &catalogv1.Freeze{
+	hq.waitPhase("r1", catalog.RolloutSucceeded)
+	gd.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: &catalogv1.Freeze{
 		Group: "hq/gd", Reason: "the fair", By: "user/li", Until: timestamppb.New(time.Now().Add(time.Hour)),
 	}}}})
-	gd.state(web, "")
+	gd.waitRefState(web, "")
 	hq.steer("r1", catalog.SteerRollback)
 	show(hq, good)
-	hq.reaches("r1", catalog.RolloutRolledBack)
-	newer := [2]string(hq.ship("r2", "3", 0, "web", "db"))
+	hq.waitPhase("r1", catalog.RolloutRolledBack)
+	newer := [2]string(hq.pushAndPromote("r2", "3", 0, "web", "db"))
 	show(hq, newer)
-	hq.reaches("r2", catalog.RolloutSucceeded)
-	gd.holdsContent(web, newer[0])
+	hq.waitPhase("r2", catalog.RolloutSucceeded)
+	gd.waitHeld(web, newer[0])
 	show(gd, bad)
 
-	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
+	hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
 		Id: "r1", Verb: catalog.SteerRollback, Past: catalog.PastFreezes, Reason: "it leaks"}}})
 	show(gd, good)
-	gd.state(web, "held", "frozen in hq/gd")
-	gd.state(db, "held", "frozen in hq/gd")
+	gd.waitRefState(web, "held", "frozen in hq/gd")
+	gd.waitRefState(db, "held", "frozen in hq/gd")
 	show(gd, good)
-	gd.must(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{}}})
+	gd.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{}}})
 	show(gd, newer)
 }
 
@@ -235,41 +235,41 @@ func testFreezeRolledBackBelowAHotfix(t *testing.T) {
 	hq, gd := tree["hq"], tree["hq/gd"]
 	const web, db = "prod/web:live", "prod/db:live"
 	good := []string{hq.push(web), hq.push(db)}
-	gd.shows(web, good[0])
-	gd.shows(db, good[1])
-	hq.stage("prod/**")
-	bad := hq.ship("r1", "2", time.Hour, "web", "db")
-	gd.shows(web, bad[0])
-	gd.shows(db, bad[1])
-	gd.must(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: &catalogv1.Freeze{
+	gd.waitServes(web, good[0])
+	gd.waitServes(db, good[1])
+	hq.setStagedPolicy("prod/**")
+	bad := hq.pushAndPromote("r1", "2", time.Hour, "web", "db")
+	gd.waitServes(web, bad[0])
+	gd.waitServes(db, bad[1])
+	gd.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: &catalogv1.Freeze{
 		Group: "hq/gd", Reason: "the fair", By: "user/li", Until: timestamppb.New(time.Now().Add(time.Hour)),
 	}}}})
-	fix := hq.ship("r2", "3", 0, "db")
-	hq.shows(db, fix[0])
-	hq.reaches("r2", catalog.RolloutSucceeded)
-	gd.state(db, "held", "frozen in hq/gd")
+	fix := hq.pushAndPromote("r2", "3", 0, "db")
+	hq.waitServes(db, fix[0])
+	hq.waitPhase("r2", catalog.RolloutSucceeded)
+	gd.waitRefState(db, "held", "frozen in hq/gd")
 
 	back := func(id string) {
 		t.Helper()
-		hq.must(&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
+		hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
 			Id: id, Verb: catalog.SteerRollback, Past: catalog.PastFreezes, Reason: "it leaks"}}})
-		hq.reaches(id, catalog.RolloutRolledBack)
+		hq.waitPhase(id, catalog.RolloutRolledBack)
 		for _, g := range hq.Node.Catalog().Rollout(id).GetGroups() {
 			if g.GetPhase() != catalog.GroupRolledBack {
 				t.Errorf("%s: %v", id, g)
 			}
 		}
 		for i, ref := range []string{web, db} {
-			if d := gd.shown(ref); d != good[i] {
+			if d := gd.servedDigest(ref); d != good[i] {
 				t.Errorf("after the rollback of %s, %s shows %s, want %s", id, ref, d, good[i])
 			}
 		}
 	}
 	back("r1")
-	hq.shows(web, good[0])
-	hq.shows(db, fix[0])
+	hq.waitServes(web, good[0])
+	hq.waitServes(db, fix[0])
 	back("r2")
-	hq.shows(db, good[1])
+	hq.waitServes(db, good[1])
 }
 
 // TestFreeze_EndsDuringADelivery: content arrives while its tag is frozen, and the freeze ends before all of it is there.
@@ -280,14 +280,14 @@ func testFreezeEndsDuringADelivery(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
-	gd.shows("app/web:1", hq.push("app/web:1"))
-	gd.must(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: &catalogv1.Freeze{
+	gd.waitServes("app/web:1", hq.push("app/web:1"))
+	gd.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: &catalogv1.Freeze{
 		Group: "hq/gd", Reason: "the fair", By: "user/li", Until: timestamppb.New(time.Now().Add(time.Hour)),
 	}}}})
 	arrives, goesOn := make(chan struct{}), make(chan struct{})
 	arrive, goOn := sync.OnceFunc(func() { close(arrives) }), sync.OnceFunc(func() { close(goesOn) })
 	defer goOn()
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		if r.Method == http.MethodPut && strings.HasPrefix(r.URL.Path, "/v2/app/web/manifests/") {
 			arrive()
 			<-goesOn
@@ -296,7 +296,7 @@ func testFreezeEndsDuringADelivery(t *testing.T) {
 	})
 	two := hq.push("app/web:1")
 	<-arrives
-	gd.must(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{}}})
+	gd.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{}}})
 	eventually(t, "the site knows that the freeze has ended", func() error {
 		all, _, _ := gd.Events.Since(0)
 		for _, ev := range all {
@@ -307,5 +307,5 @@ func testFreezeEndsDuringADelivery(t *testing.T) {
 		return fmt.Errorf("not yet")
 	})
 	goOn()
-	gd.shows("app/web:1", two)
+	gd.waitServes("app/web:1", two)
 }

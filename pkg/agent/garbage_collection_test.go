@@ -22,45 +22,47 @@ func TestEmbeddedRegistryCollects(t *testing.T) { inWorld(t, testEmbeddedRegistr
 
 func testEmbeddedRegistryCollects(t *testing.T) {
 	const ref, size = "app/web:1", 64 << 10
-	hq := start(t, spec{name: "hq-a", group: "hq", extra: "sweep: {interval: 10s}\nholds: {duration: 1m}\n", keys: collects})["hq-a"]
+	hq := start(t, spec{name: "hq-a", group: "hq", extra: "sweep: {interval: 10s}\nholds: {duration: 1m}\n", keys: collectConstantly})["hq-a"]
 	img, other := image(size, 2), image(size, 1)
-	hq.quiet(ref, hq.push(ref, img))
-	hq.quiet("app/web:2", hq.push("app/web:2", other))
+	hq.waitDeliveredEverywhere(ref, hq.push(ref, img))
+	hq.waitDeliveredEverywhere("app/web:2", hq.push("app/web:2", other))
 	hq.unpublish(ref)
-	hq.loses(ref)
-	hq.collected()
+	hq.waitGone(ref)
+	hq.waitCollected()
 	_, err := hq.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: ref})
 	must(t, err)
-	hq.shows(ref, img.Manifest.Digest)
+	hq.waitServes(ref, img.Manifest.Digest)
 
 	hq.unpublish(ref)
-	if hq.loses(ref); len(hq.holdFiles()) != 1 {
+	if hq.waitGone(ref); len(hq.holdFiles()) != 1 {
 		t.Errorf("holds: %v", hq.holdFiles())
 	}
 	until(t, "the hold has ended", func() bool { return len(hq.holdFiles()) == 0 })
-	hq.collected()
-	until(t, "the disk shrinks", func() bool { return !hq.stores(img) && sum("fanout_registry_collected_bytes_total", hq) >= 2*size })
-	hq.reports("Collected")
-	hq.shows("app/web:2", other.Manifest.Digest)
-	hq.quiet("app/web:3", hq.push("app/web:3", img))
-	hq.shows("app/web:3", img.Manifest.Digest)
+	hq.waitCollected()
+	until(t, "the disk shrinks", func() bool {
+		return !hq.storesImage(img) && sumMetric("fanout_registry_collected_bytes_total", hq) >= 2*size
+	})
+	hq.waitEvents("Collected")
+	hq.waitServes("app/web:2", other.Manifest.Digest)
+	hq.waitDeliveredEverywhere("app/web:3", hq.push("app/web:3", img))
+	hq.waitServes("app/web:3", img.Manifest.Digest)
 }
 
 // Content of a running delivery is not collected, although no tag refers to it for longer than the grace period.
 func TestCollectionSparesADelivery(t *testing.T) { inWorld(t, testCollectionSparesADelivery) }
 
 func testCollectionSparesADelivery(t *testing.T) {
-	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", keys: collects})
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", keys: collectConstantly})
 	hq, gd := all["hq-a"], all["gd-a"]
 	hq.linkTo(gd).Shape(world.Mbit, time.Millisecond)
-	img, carried := registrytest.NewImage(1, registrytest.Bytes(1, 2*mib), registrytest.Bytes(2, 1<<10)), meter(t, hq.linkTo(gd))
+	img, carried := registrytest.NewImage(1, registrytest.Bytes(1, 2*mib), registrytest.Bytes(2, 1<<10)), startLinkMeter(t, hq.linkTo(gd))
 	digest := hq.push("app/web:1", img)
-	until(t, "the small layer is there", func() bool { return gd.stores(img) })
-	if gd.collected(); !gd.stores(img) {
+	until(t, "the small layer is there", func() bool { return gd.storesImage(img) })
+	if gd.waitCollected(); !gd.storesImage(img) {
 		t.Error("it was collected")
 	}
-	must(t, gd.gone("app/web:1"))
-	gd.shows("app/web:1", digest)
+	must(t, gd.checkGone("app/web:1"))
+	gd.waitServes("app/web:1", digest)
 	carried(2*mib, 0)
 }
 
@@ -74,25 +76,25 @@ func testStagedOnlyTagsMove(t *testing.T) {
 	count := func(_ *config.Config, e *env.Env) {
 		e.WrapRegistry = func(next http.Handler) http.Handler {
 			return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if tag := path.Base(r.URL.Path); r.Method == http.MethodPut && (tag == at(ref).Tag || tag == at(fresh).Tag) {
+				if tag := path.Base(r.URL.Path); r.Method == http.MethodPut && (tag == refOf(ref).Tag || tag == refOf(fresh).Tag) {
 					puts.Add(1)
 				}
 				next.ServeHTTP(w, r)
 			})
 		}
 	}
-	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", keys: collects, edit: count},
-		spec{name: "sz-a", group: "hq/gd/sz", keys: collects, edit: count})
+	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", keys: collectConstantly, edit: count},
+		spec{name: "sz-a", group: "hq/gd/sz", keys: collectConstantly, edit: count})
 	hq, gd, sz, img := all["hq-a"], all["gd-a"], all["sz-a"], image(2*chatter, 2)
 	was := hq.push(ref, image(2*chatter, 1))
-	hq.quiet(ref, was)
-	hq.stage()
+	hq.waitDeliveredEverywhere(ref, was)
+	hq.setStagedPolicy()
 	is := hq.push(ref, img)
 	hq.push(fresh, img)
 	for _, s := range []*site{gd, sz} {
-		hq.where(ref, s.name, inState("held"))
-		hq.where(fresh, s.name, inState("held"))
-		if s.collected(); !s.stores(img) || len(s.holdFiles()) == 0 || s.digestOf(ref) != was {
+		hq.waitRefStatus(ref, s.name, inState("held"))
+		hq.waitRefStatus(fresh, s.name, inState("held"))
+		if s.waitCollected(); !s.storesImage(img) || len(s.holdFiles()) == 0 || s.digestOf(ref) != was {
 			t.Errorf("%s shows %s, and has the holds %v", s.name, s.digestOf(ref), s.holdFiles())
 		}
 	}
@@ -104,9 +106,9 @@ func testStagedOnlyTagsMove(t *testing.T) {
 		}
 		do()
 		for _, s := range []*site{gd, sz} {
-			s.shows(ref, to)
-			must(t, s.gone(fresh))
-			s.collected()
+			s.waitServes(ref, to)
+			must(t, s.checkGone(fresh))
+			s.waitCollected()
 		}
 		for i, w := range ways {
 			if n := w.Bytes() - before[i]; n == 0 || n > chatter {
@@ -117,21 +119,21 @@ func testStagedOnlyTagsMove(t *testing.T) {
 	var first, second startedRollout
 	moves(is, func() {
 		first = hq.promote(ref, "", "{name: city, groups: [hq/gd/sz]}", `{name: rest, groups: ["**"], soak: 1s}`)
-		first.in("succeeded", 2)
+		first.waitPhase("succeeded", 2)
 	})
-	moves(was, func() { first.steer("rollback"); first.in("rolled-back", 2) })
+	moves(was, func() { first.steer("rollback"); first.waitPhase("rolled-back", 2) })
 	moves(is, func() {
 		second = hq.promote(ref+"@"+is, "", `{name: all, groups: ["**"]}`)
-		second.in("succeeded", 1)
+		second.waitPhase("succeeded", 1)
 	})
-	if n := sum(`fanout_delivery_saved_bytes_total{how="present"}`, gd, sz); n > chatter {
+	if n := sumMetric(`fanout_delivery_saved_bytes_total{how="present"}`, gd, sz); n > chatter {
 		t.Errorf("%v bytes count as saved, but none was there before its transfer", n)
 	}
 
 	// A later push changes no receipt.
 	receipt := second.receipt("delivered", is, "hq-a", "gd-a", "sz-a")
 	hq.push(ref, image(1<<10, 1))
-	hq.where(ref, "sz-a", inState("held"))
+	hq.waitRefStatus(ref, "sz-a", inState("held"))
 	if again := second.receipt("delivered", is, "hq-a", "gd-a", "sz-a"); !maps.EqualFunc(receipt, again, time.Time.Equal) {
 		t.Errorf("the receipt was %v, and is %v", receipt, again)
 	}

@@ -15,7 +15,7 @@ import (
 // gets nothing else, and neither does its province.
 func TestGroupConfigs(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
-		sites := lay(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"},
+		sites := prepareSites(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"},
 			spec{name: "sz-a", group: "hq/gd/sz"}, spec{name: "sz-b", group: "hq/gd/sz", extra: "subscribe: {keep: 0}\n"},
 			spec{name: "gz-a", group: "hq/gd/gz", extra: "subscribe: {keep: 3}\nlabels: {tier: big}\n"},
 			spec{name: "late", group: "hq/gd/late"})
@@ -23,26 +23,26 @@ func TestGroupConfigs(t *testing.T) {
 		for _, name := range []string{"hq-a", "gd-a", "sz-a", "sz-b", "gz-a"} {
 			sites[name].start()
 		}
-		hq.ready()
+		hq.waitReady()
 		digests := map[string]string{}
 		for _, ref := range []string{"shop/web:1", "shop/web:2", "shop/web:3", "lab/tool:1"} {
 			digests[ref] = hq.push(ref, image(1000, 1))
-			sz.shows(ref, digests[ref])
-			gz.shows(ref, digests[ref])
+			sz.waitServes(ref, digests[ref])
+			gz.waitServes(ref, digests[ref])
 		}
 		time.Sleep(10 * time.Second) // headquarters hears of all groups
 
 		const below = "{groups: ['hq/**'], labels: {tier: any, zone: south}, subscribe: {repositories: ['shop/**', 'shpo/**']}}"
-		must(t, says(hq.applyGroups(false, "{groups: [hq/gd/sz], displayName: 深圳}",
+		must(t, checkContains(hq.applyGroups(false, "{groups: [hq/gd/sz], displayName: 深圳}",
 			"{groups: ['hq/*/*'], labels: {tier: city}, subscribe: {keep: 1}, drift: {deleted: report}}", below),
 			"Group g2: shpo/** matches no repository", "Group g1: these groups override subscribe.keep in their own configuration: hq/gd/gz",
 			"hq/gd/sz will:\n  remove up to 2 tags\n  stop following 1 tag"))
-		sz.loses("shop/web:1", "shop/web:2")
-		hq.describes("hq/gd/sz", "Display name: 深圳", "State: synced", "labels.tier city Group g1", "labels.zone south Group g2",
+		sz.waitGone("shop/web:1", "shop/web:2")
+		hq.waitDescription("hq/gd/sz", "Display name: 深圳", "State: synced", "labels.tier city Group g1", "labels.zone south Group g2",
 			"subscribe.keep 1 Group g1", "drift.changed repair default", "Labels: tier=city, zone=south")
-		hq.describes("hq/gd/gz", "subscribe.keep 3 own file, overrides Group g1", "Labels: tier=big, zone=south")
-		hq.describes("hq/gd", "Subscription: shop/**, shpo/** ")
-		hq.describes("hq", "labels.tier any Group g2", "subscribe.repositories ** default")
+		hq.waitDescription("hq/gd/gz", "subscribe.keep 3 own file, overrides Group g1", "Labels: tier=big, zone=south")
+		hq.waitDescription("hq/gd", "Subscription: shop/**, shpo/** ")
+		hq.waitDescription("hq", "labels.tier any Group g2", "subscribe.repositories ** default")
 
 		// A new member gets no key that headquarters sets.
 		added, err := sz.admin.AddMember(t.Context(), &adminv1.AddMemberRequest{Site: "sz-a", RaftAddress: sites["sz-a"].addr(7400), Again: true})
@@ -54,20 +54,20 @@ func TestGroupConfigs(t *testing.T) {
 		hq.push("lab/tool:2", image(1000, 1))
 		gd.linkTo(late).Shape(1<<20, 400*time.Millisecond)
 		late.start()
-		late.shows("shop/web:3", digests["shop/web:3"])
+		late.waitServes("shop/web:3", digests["shop/web:3"])
 		time.Sleep(time.Minute)
-		must(t, errors.Join(late.gone("shop/web:2"), late.gone("lab/tool:1"), gd.gone("lab/tool:2"), sz.gone("lab/tool:2")))
+		must(t, errors.Join(late.checkGone("shop/web:2"), late.checkGone("lab/tool:1"), gd.checkGone("lab/tool:2"), sz.checkGone("lab/tool:2")))
 		if n, _ := late.metric(`fanout_transfer_received_bytes_total{source="upstream"}`); n == 0 || n > 1500 {
 			t.Errorf("the new group has fetched %v bytes for one image", n)
 		}
-		sz.shows("lab/tool:1", digests["lab/tool:1"])
-		gz.shows("shop/web:1", digests["shop/web:1"])
+		sz.waitServes("lab/tool:1", digests["lab/tool:1"])
+		gz.waitServes("shop/web:1", digests["shop/web:1"])
 
-		must(t, says(hq.applyGroups(false, below), "will each:\n  fetch 2 tags, up to 2."))
-		sz.shows("shop/web:1", digests["shop/web:1"])
+		must(t, checkContains(hq.applyGroups(false, below), "will each:\n  fetch 2 tags, up to 2."))
+		sz.waitServes("shop/web:1", digests["shop/web:1"])
 		hq.applyGroups(false)
-		late.shows("lab/tool:1", digests["lab/tool:1"])
-		hq.treeSays("sz-b", "synced")
+		late.waitServes("lab/tool:1", digests["lab/tool:1"])
+		hq.waitSiteState("sz-b", "synced")
 	})
 }
 
@@ -81,42 +81,42 @@ func TestGroupConfigsThatRemoveMuch(t *testing.T) {
 		for i := range 12 {
 			ref := fmt.Sprint("shop/web:", i)
 			digests[ref] = hq.push(ref, image(100, 1))
-			hq.quiet(ref, digests[ref])
+			hq.waitDeliveredEverywhere(ref, digests[ref])
 		}
 		time.Sleep(10 * time.Second)
 		away.stop()
 		const spec = "{groups: ['hq/*'], subscribe: {keep: 2}}"
-		must(t, says(hq.applyGroups(false, spec), "hq/a, hq/away will each:\n  remove up to 10 tags\n  But the changed subscription waits"))
-		hq.treeSays("a", "degraded", "would remove 10 tags")
+		must(t, checkContains(hq.applyGroups(false, spec), "hq/a, hq/away will each:\n  remove up to 10 tags\n  But the changed subscription waits"))
+		hq.waitSiteState("a", "degraded", "would remove 10 tags")
 		a.restartWith("", "")
 		time.Sleep(3 * time.Minute)
-		a.shows("shop/web:0", digests["shop/web:0"])
+		a.waitServes("shop/web:0", digests["shop/web:0"])
 
 		// The repositories wait, too. So a mistake in them hides nothing that its correction would then remove.
-		must(t, says(hq.applyGroups(false, "{groups: ['hq/*'], subscribe: {keep: 2, repositories: ['shpo/**'], exclude: [shop], "+
+		must(t, checkContains(hq.applyGroups(false, "{groups: ['hq/*'], subscribe: {keep: 2, repositories: ['shpo/**'], exclude: [shop], "+
 			"tags: {exclude: ['v.*']}}}"), "shop matches no repository", "v.* is read as a pattern"))
 		time.Sleep(3 * time.Minute)
 		hq.applyGroups(false, spec)
 		time.Sleep(3 * time.Minute)
-		a.shows("shop/web:0", digests["shop/web:0"])
+		a.waitServes("shop/web:0", digests["shop/web:0"])
 
 		// A group waits also if its own file hands the key over.
 		resubscribe("{keep: 50}", a)
-		hq.treeSays("a", "synced")
+		hq.waitSiteState("a", "synced")
 		resubscribe("{}", a)
-		hq.treeSays("a", "degraded", "would remove 10 tags")
+		hq.waitSiteState("a", "degraded", "would remove 10 tags")
 
 		hq.applyGroups(true, spec)
 		away.start()
 		for _, s := range []*site{a, away} {
-			s.loses("shop/web:0", "shop/web:9")
-			hq.treeSays(s.name, "synced")
+			s.waitGone("shop/web:0", "shop/web:9")
+			hq.waitSiteState(s.name, "synced")
 		}
 
 		resubscribe("{tags: {include: [none]}}", a)
-		hq.treeSays("a", "degraded", "would remove all tags of")
+		hq.waitSiteState("a", "degraded", "would remove all tags of")
 		time.Sleep(3 * time.Minute)
-		a.shows("shop/web:11", digests["shop/web:11"])
+		a.waitServes("shop/web:11", digests["shop/web:11"])
 	})
 }
 
@@ -128,19 +128,19 @@ func TestGroupConfigsBeyondAGrant(t *testing.T) {
 		_, err := hq.admin.SetAccess(t.Context(), &adminv1.SetAccessRequest{Force: true, Access: &catalogv1.Access{
 			Grants: []*catalogv1.Grant{{Groups: []string{"hq/a"}, Repositories: []string{"shop/**"}}}}})
 		must(t, err)
-		hq.describes("hq/a", "Settings")
+		hq.waitDescription("hq/a", "Settings")
 		time.Sleep(10 * time.Second)
 		hq.push("secret/keys:1", image(100, 1))
 		said := hq.applyGroups(false, "{groups: [hq/a], subscribe: {repositories: ['shop/**', 'secret/**']}}")
-		if err := says(said, "no grant lets these groups read secret/**"); err != nil || strings.Contains(said, "fetch") {
+		if err := checkContains(said, "no grant lets these groups read secret/**"); err != nil || strings.Contains(said, "fetch") {
 			t.Errorf("the check says %q", said)
 		}
-		a.shows("shop/web:1", hq.push("shop/web:1", image(100, 1)))
+		a.waitServes("shop/web:1", hq.push("shop/web:1", image(100, 1)))
 		time.Sleep(time.Minute)
-		must(t, a.gone("secret/keys:1"))
+		must(t, a.checkGone("secret/keys:1"))
 
 		_, err = hq.admin.SetGroupConfigs(t.Context(), &adminv1.SetGroupConfigsRequest{Configs: &catalogv1.GroupConfigs{
 			Configs: []*catalogv1.GroupConfig{{Name: "g", Groups: []string{"guangdong/*"}}}}})
-		must(t, says(fmt.Sprint(err), "InvalidArgument", "Group g: groups:"))
+		must(t, checkContains(fmt.Sprint(err), "InvalidArgument", "Group g: groups:"))
 	})
 }

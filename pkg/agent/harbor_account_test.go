@@ -17,7 +17,7 @@ func TestHarborAccount_Expires(t *testing.T) { inWorld(t, testHarborAccountExpir
 
 func testHarborAccountExpires(t *testing.T) {
 	h, m := harborMaster(t)
-	m.start().ready()
+	m.start().waitReady()
 	for days, state := range map[int]string{90: diagnose.CheckOK, 10: diagnose.CheckWarn} {
 		expiry := time.Now().UTC().AddDate(0, 0, days)
 		h.SetAccount(false, expiry)
@@ -28,7 +28,7 @@ func testHarborAccountExpires(t *testing.T) {
 	}
 	h.SetAccount(false, time.Now().AddDate(0, 0, 10))
 	time.Sleep(2 * time.Minute)
-	must(t, says(fmt.Sprint(m.overview.Problems()), "account-expires", "expires in 9d"))
+	must(t, checkContains(fmt.Sprint(m.overview.Problems()), "account-expires", "expires in 9d"))
 	h.SetAccount(false, time.Now().Add(-time.Hour))
 	c := m.doctor.CheckRights(t.Context())[0]
 	if !strings.Contains(c.Fix, "robot$fanout has expired") || !strings.Contains(c.Fix, "fanoutctl harbor setup --url") {
@@ -50,7 +50,7 @@ func testHarborAccountOldVersion(t *testing.T) {
 		k.Version, k.ArtifactRight, k.NoQuotaRight, k.NoCatalog = "v2.7.4", true, true, true
 	})
 	h.SetProject("app", harbortest.Project{})
-	m.start().ready()
+	m.start().waitReady()
 	eventually(t, "all checks pass", func() error {
 		checks := append(m.doctor.CheckRights(t.Context()), m.checkHarbor(t, "registry: rights in Harbor"),
 			m.checkHarbor(t, "registry: account in Harbor"))

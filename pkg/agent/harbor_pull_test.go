@@ -32,7 +32,7 @@ type twoHarbors struct {
 
 // startTwoHarbors starts them with some public projects at headquarters. edit changes the province, and may be nil.
 func startTwoHarbors(t *testing.T, edit func(*config.Config, *env.Env), public ...string) twoHarbors {
-	sites := lay(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true},
+	sites := prepareSites(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true},
 		spec{name: "gd-a", group: "hq/gd", fake: true, harbor: true, edit: edit})
 	h := twoHarbors{t, sites["hq-a"], sites["gd-a"]}
 	for _, project := range public {
@@ -40,8 +40,8 @@ func startTwoHarbors(t *testing.T, edit func(*config.Config, *env.Env), public .
 	}
 	h.hq.start()
 	h.gd.start()
-	h.hq.ready()
-	h.gd.ready()
+	h.hq.waitReady()
+	h.gd.waitReady()
 	return h
 }
 
@@ -69,7 +69,7 @@ func (h twoHarbors) deliver(refs ...string) {
 	h.t.Helper()
 	for _, ref := range refs {
 		digest := h.hq.push(ref, image(1<<10, 1))
-		within(h.t, 10*time.Minute, ref+" arrives", func() error { return says(h.gd.faulty.Tags()[ref], digest) })
+		within(h.t, 10*time.Minute, ref+" arrives", func() error { return checkContains(h.gd.faulty.Tags()[ref], digest) })
 	}
 }
 
@@ -121,15 +121,15 @@ func testHarborFollowsPrivate(t *testing.T) {
 		t.Errorf("without the setting, doctor says %s", text)
 	}
 
-	must(t, says(h.require("{private: login}"), "--follow-private", "gd-a"))
+	must(t, checkContains(h.require("{private: login}"), "--follow-private", "gd-a"))
 	h.deliver("shop/web:3") // without the right
 	h.has(map[string]bool{"shop": true})
-	must(t, says(h.warnings(h.gd), "metadata update", "--follow-private"))
+	must(t, checkContains(h.warnings(h.gd), "metadata update", "--follow-private"))
 
 	h.grant()
 	h.has(map[string]bool{"shop": false, "mixed": true, "open": true, "late": true})
 	events, _, _ := h.gd.agent.Events.Since(0)
-	must(t, says(fmt.Sprint(events), "ProjectMadePrivate", "the project shop"))
+	must(t, checkContains(fmt.Sprint(events), "ProjectMadePrivate", "the project shop"))
 	if text := h.warnings(h.gd) + h.require("{private: login}"); strings.Contains(text, "--follow-private") {
 		t.Errorf("with the right: %s", text)
 	}
@@ -141,12 +141,12 @@ func testHarborFollowsPrivate(t *testing.T) {
 	h.setPublic(h.hq, "late", false)
 	digest := h.hq.push("late/web:2", image(1<<10, 2))
 	time.Sleep(10 * time.Minute)
-	h.hq.where("late/web:2", "gd-a", failsWith("making the project late private"))
+	h.hq.waitRefStatus("late/web:2", "gd-a", failsWith("making the project late private"))
 	if h.gd.faulty.Tag("late/web", "2") != "" {
 		t.Error("the public project has the tag")
 	}
 	repair()
-	within(t, 10*time.Minute, "the tag arrives", func() error { return says(h.gd.faulty.Tag("late/web", "2"), digest) })
+	within(t, 10*time.Minute, "the tag arrives", func() error { return checkContains(h.gd.faulty.Tag("late/web", "2"), digest) })
 
 	h.setPublic(h.hq, "shop", true)
 	time.Sleep(10 * time.Minute)
@@ -201,7 +201,7 @@ func testHarborFollowsPrivateShadow(t *testing.T) {
 	h.gd.stop()
 	h.gd.edit = func(c *config.Config, _ *env.Env) { c.Mode = config.ModeShadow }
 	h.gd.start()
-	h.gd.ready()
+	h.gd.waitReady()
 	h.grant()
 	h.require("{login: ['**']}")
 	h.has(map[string]bool{"shop": true})
@@ -252,7 +252,7 @@ func testHarborRevocation(t *testing.T, name string, ofProject bool) {
 
 	change(pull.Update, "payroll/**")
 	behind(10*time.Second, "gd-a")
-	must(t, says(h.warnings(h.gd), "may do more than its pull account"))
+	must(t, checkContains(h.warnings(h.gd), "may do more than its pull account"))
 	change(pull.Update, "shop/**")
 	behind(10 * time.Second)
 
@@ -262,8 +262,8 @@ func testHarborRevocation(t *testing.T, name string, ofProject bool) {
 	behind(10*time.Second, "gd-a", "hq-a")
 	link.Heal()
 	behind(5*time.Minute, "gd-a", "hq-a")
-	must(t, says(h.warnings(h.gd), name+" still works", "fanoutctl harbor setup --url"))
-	must(t, says(h.warnings(h.hq), name+" still works", "disable or delete it in Harbor"))
+	must(t, checkContains(h.warnings(h.gd), name+" still works", "fanoutctl harbor setup --url"))
+	must(t, checkContains(h.warnings(h.hq), name+" still works", "disable or delete it in Harbor"))
 
 	original.Disable = true
 	must(t, hqHarbor.StoreRobot(t.Context(), original))
@@ -272,6 +272,6 @@ func testHarborRevocation(t *testing.T, name string, ofProject bool) {
 	behind(30 * time.Second)
 
 	h.gd.faulty.Turn(func(k *harbortest.Knobs) { k.Version = "v2.11.0" })
-	must(t, says(h.warnings(h.gd), "can't see whether", name))
+	must(t, checkContains(h.warnings(h.gd), "can't see whether", name))
 	behind(10*time.Second, "gd-a")
 }

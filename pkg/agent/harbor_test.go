@@ -25,8 +25,8 @@ func testHarborInAProvince(t *testing.T) {
 	refused := func(ref string, img registrytest.Image, words ...string) {
 		t.Helper()
 		hq.push(ref, img)
-		hq.where(ref, gd.name, failsWith(words...))
-		hq.treeSays(gd.name, "degraded", ref+": ", words[0], words[1], "next attempt")
+		hq.waitRefStatus(ref, gd.name, failsWith(words...))
+		hq.waitSiteState(gd.name, "degraded", ref+": ", words[0], words[1], "next attempt")
 	}
 	const ref = "fresh/team/app:1"
 	first, next, large := image(1<<10, 3), image(1<<10, 1), image(64<<10, 2)
@@ -47,18 +47,18 @@ func testHarborInAProvince(t *testing.T) {
 
 	// The robot's secret is renewed first in Harbor, and then in the agent's file.
 	h.SetPassword("renewed")
-	hq.treeSays(gd.name, "degraded", "registry: ", "401", "the registry refuses the password: next try at")
+	hq.waitSiteState(gd.name, "degraded", "registry: ", "401", "the registry refuses the password: next try at")
 	hq.push("fresh/team/app:3", first)
-	hq.where("fresh/team/app:3", gd.name, failsWith("401"))
+	hq.waitRefStatus("fresh/team/app:3", gd.name, failsWith("401"))
 	must(t, os.WriteFile(filepath.Join(gd.dir, "password"), []byte("renewed\n"), 0o600))
 	arrives("fresh/team/app:3", first.Manifest.Digest)
-	hq.treeSays(gd.name, "synced")
+	hq.waitSiteState(gd.name, "synced")
 
 	if v, pulls := h.Violations(), h.Pulls(); len(v) > 0 || pulls > 0 {
 		t.Errorf("requests that are not for Harbor: %q; reads that count as pulls: %d", v, pulls)
 	}
-	gd.shows(ref, next.Manifest.Digest)
-	gd.shows("small/app:1", large.Manifest.Digest)
+	gd.waitServes(ref, next.Manifest.Digest)
+	gd.waitServes("small/app:1", large.Manifest.Digest)
 }
 
 func TestHarborAtHeadquartersPublishesByWebhook(t *testing.T) {
@@ -71,7 +71,7 @@ func TestHarborAtHeadquartersPublishesByWebhook(t *testing.T) {
 				extra: fmt.Sprintf("webhook: {secretFile: %q}\n", secret)}, spec{name: "gd-a", group: "hq/gd"})
 			hq, began := all["hq-a"], time.Now()
 			hq.faulty.SetProject("team", harbortest.Project{})
-			all["gd-a"].shows("team/app:1", hq.push("team/app:1", image(1<<10, 2)))
+			all["gd-a"].waitServes("team/app:1", hq.push("team/app:1", image(1<<10, 2)))
 			if took, pulls := time.Since(began), hq.faulty.Pulls(); took > 3*time.Second || pulls > 0 {
 				t.Errorf("it took %s, and %d reads count as pulls", took, pulls)
 			}

@@ -25,7 +25,7 @@ func testHarborWebhooks(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	must(t, os.WriteFile(secret, []byte("hush\n"), 0o600))
 	m.cfg.Webhook.SecretFile, m.cfg.Webhook.URL = secret, "http://"+m.cfg.HTTP.Listen+"/hooks/harbor"
-	m.start().ready()
+	m.start().waitReady()
 	const rights, projects = "registry: rights in Harbor", "webhooks of projects"
 	if c := m.checkHarbor(t, projects); c.State != diagnose.CheckWarn || !strings.Contains(c.Detail, "app") || !strings.Contains(c.Fix, "fanoutctl harbor setup --url http://") {
 		t.Errorf("%+v", c)
@@ -60,7 +60,7 @@ func testHarborWebhooksUnreachable(t *testing.T) {
 	h, m := harborMaster(t)
 	h.Turn(func(k *harbortest.Knobs) { k.WebhookRight = true })
 	m.cfg.Webhook.URL = "http://" + freeAddr(t) + "/hooks/harbor"
-	m.start().ready()
+	m.start().waitReady()
 	m.doctor.HookWait = 300 * time.Millisecond
 	if c := m.checkHarbor(t, "webhooks of projects"); c.State != diagnose.CheckWarn || !strings.Contains(c.Detail, "did not report a push to "+m.cfg.Webhook.URL) {
 		t.Errorf("%+v", c)
@@ -88,7 +88,7 @@ func testHarborWebhooksShadow(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	m.start().ready()
+	m.start().waitReady()
 	if c := m.checkHarbor(t, "webhooks of projects"); c.State != diagnose.CheckOK || !strings.Contains(c.Detail, "was not tested, since the agent pushes nothing in shadow mode") {
 		t.Errorf("%+v", c)
 	}
@@ -115,7 +115,7 @@ func TestHarborWebhooks_ByHand(t *testing.T) { inWorld(t, testHarborWebhooksByHa
 func testHarborWebhooksByHand(t *testing.T) {
 	h, m := harborMaster(t)
 	h.Turn(func(k *harbortest.Knobs) { k.WebhookRight, k.ArtifactRight = true, true })
-	m.start().ready()
+	m.start().waitReady()
 	h.SetProject("app", harbortest.Project{})
 	h.SetProject("web", harbortest.Project{})
 	h.SetWebhooks("web", harbortest.HookPolicy{Enabled: true, EventTypes: []string{"PUSH_ARTIFACT"}, Targets: []harbortest.HookTarget{{Type: "http", Address: "http://proxy/x/hooks/harbor"}}})
@@ -132,7 +132,7 @@ func testHarborWebhooksRemovedMember(t *testing.T) {
 	h.Turn(func(k *harbortest.Knobs) { k.WebhookRight = true })
 	h.SetProject("app", harbortest.Project{})
 	h.SetWebhooks("app", harbortest.HookPolicy{Name: "fanout-elsewhere"}, harbortest.HookPolicy{Name: "fanout-lost"})
-	m.start().ready()
+	m.start().waitReady()
 	_, err := m.admin.AddMember(t.Context(), &adminv1.AddMemberRequest{Site: "lost", RaftAddress: freeAddr(t)})
 	must(t, err)
 	_, err = m.admin.RemoveMember(t.Context(), &adminv1.RemoveMemberRequest{Site: "lost"})

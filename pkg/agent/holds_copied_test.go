@@ -75,8 +75,8 @@ func testHoldsCopied(t *testing.T) {
 	first := hq.push("app/web:1")
 	hold := local.HoldTag(first)
 	tags("fanout delivers to one, and Harbor to the other", "1", first, first)
-	_, rec := hq.desired.Record(at("app/web:1"))
-	if _, err := hq.publisher.Unpublish(t.Context(), at("app/web:1"), rec, "", "user/li"); err != nil {
+	_, rec := hq.desired.Record(refOf("app/web:1"))
+	if _, err := hq.publisher.Unpublish(t.Context(), refOf("app/web:1"), rec, "", "user/li"); err != nil {
 		t.Fatal(err)
 	}
 	tags("Harbor copies the hold", hold, first, first)
@@ -85,7 +85,7 @@ func testHoldsCopied(t *testing.T) {
 	b.HoldReplication(true)
 	takeOver(sz, false)
 	takeOver(gd, true)
-	changed(b)
+	changingRequests(b)
 	sweep()
 	if b.Tag("app/web", hold) != first || c.Tag("app/web", hold) != first {
 		t.Error("a hold is gone, and the deletion can still be undone")
@@ -94,7 +94,7 @@ func testHoldsCopied(t *testing.T) {
 	tags("fanout delivers only to the other", "1", "", second)
 	sweep()
 	tags("the holds are gone", hold, "", "")
-	if writes := changed(b); len(writes) != 1 || !strings.Contains(writes[0], hold) {
+	if writes := changingRequests(b); len(writes) != 1 || !strings.Contains(writes[0], hold) {
 		t.Errorf("in the registry of the province, fanout changed %q", writes)
 	}
 }
@@ -104,14 +104,14 @@ func testHoldsCopied(t *testing.T) {
 func TestHoldsCopied_Headquarters(t *testing.T) { inWorld(t, testHoldsCopiedHeadquarters) }
 
 func testHoldsCopiedHeadquarters(t *testing.T) {
-	c := newCounting(t, embeddedRegistry(t))
+	c := newCountingRegistry(t, embeddedRegistry(t))
 	m := newMaster(t, c.direct, "")
 	m.cfg.Sweep.Interval = time.Hour
-	m.start().ready()
+	m.start().waitReady()
 	<-m.Checks.FirstSweep()
-	c.put(t, "app/web", "1", note("one"))
+	c.put(t, "app/web", "1", annotatedIndex("one"))
 	m.queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
-	m.publishes("app/web:1")
+	m.waitPublished("app/web:1")
 	shown := func(repo, tag string) string {
 		t.Helper()
 		digest, err := m.registry.Observe(t.Context(), catalog.Ref{Repository: repo, Tag: tag})
@@ -124,11 +124,11 @@ func testHoldsCopiedHeadquarters(t *testing.T) {
 		}
 		return nil
 	})
-	held := c.put(t, "app/web", "", note("old"))
+	held := c.put(t, "app/web", "", annotatedIndex("old"))
 	hold := local.HoldTag(held)
-	c.put(t, "app/web", hold, note("old"))
+	c.put(t, "app/web", hold, annotatedIndex("old"))
 	other := registry.MarkerTag("a site of another fabric")
-	c.put(t, registry.MarkerRepository, other, note("marker"))
+	c.put(t, registry.MarkerRepository, other, annotatedIndex("marker"))
 	for _, want := range []string{held, ""} {
 		for range 2 { // the first sweep only notes it
 			must(t, m.sweeper.Sweep(t.Context(), true))

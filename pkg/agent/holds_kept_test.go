@@ -15,8 +15,8 @@ func testHoldsKeptByRule(t *testing.T) {
 	h := newHarborTree(t)
 	h.harbor.Turn(func(k *harbortest.Knobs) { k.NoMounts = true }) // so the hold is beside the image
 	digest := h.hq.push("team/app:1")
-	h.gd.shows("team/app:1", digest)
-	h.gd.state("team/app:1", "")
+	h.gd.waitServes("team/app:1", digest)
+	h.gd.waitRefState("team/app:1", "")
 	must(t, h.gd.registry.Hold(t.Context(), "team/app", digest))
 	release := func(held string, reports int) {
 		t.Helper()

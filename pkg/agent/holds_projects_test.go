@@ -13,15 +13,15 @@ func TestHoldCreatesNoProject(t *testing.T) {
 			sites := start(t, spec{name: "hq", group: "hq", fake: true, harbor: true, extra: extra},
 				spec{name: "p", group: "hq/p", extra: extra})
 			hq := sites["hq"]
-			hq.stage()
+			hq.setStagedPolicy()
 			must(t, hq.agent.Registry.EnsureRepository(t.Context(), "prod/web"))
 			var last startedRollout
 			var images []string
 			for _, ref := range []string{"prod/web:1", "prod/web:2"} {
 				images = append(images, hq.push(ref, image(1<<10, 1)))
 				time.Sleep(15 * time.Second)
-				last = hq.release(false, ref)
-				hq.quiet("prod/web:stable", images[len(images)-1])
+				last = hq.promoteToStable(false, ref)
+				hq.waitDeliveredEverywhere("prod/web:stable", images[len(images)-1])
 			}
 			last.steer("rollback")
 			time.Sleep(15 * time.Second)
@@ -37,7 +37,7 @@ func TestHoldCreatesNoProject(t *testing.T) {
 			if hq.faulty.HasProject("prod") {
 				t.Error("the project is back")
 			}
-			hq.treeSays("hq", "synced")
+			hq.waitSiteState("hq", "synced")
 		})
 	}
 }

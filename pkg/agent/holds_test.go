@@ -25,19 +25,19 @@ func testHoldsStaged(t *testing.T) {
 	hq, gd, all := withHarborBelow(t, "holds: {staged: private}\n", spec{name: "sz-a", group: "hq/gd/sz"})
 	sz, old := all["sz-a"], image(64<<10, 1)
 	was := hq.push(heldRef, old)
-	hq.quiet(heldRef, was)
-	hq.stage()
+	hq.waitDeliveredEverywhere(heldRef, was)
+	hq.setStagedPolicy()
 	sz.kill()
 	gd.faulty.SetProject("prod", harbortest.Project{Quota: 100 << 10})
 	is := hq.push(heldRef, image(64<<10, 2))
-	gd.holdsAre(registry.HeldRepository, was, is)
+	gd.waitHolds(registry.HeldRepository, was, is)
 	if _, err := gd.registry.Resolve(t.Context(), heldRepo, is); !errors.Is(err, registry.ErrNotFound) {
 		t.Errorf("staged content can be pulled: %v", err)
 	}
 	gd.faulty.SetTag(registry.HeldRepository, local.HoldRef(registry.HeldRepository, heldRepo, is).Tag, "")
-	gd.holdsAre(registry.HeldRepository, was, is)
+	gd.waitHolds(registry.HeldRepository, was, is)
 	ready, err := gd.admin.Ready(t.Context(), &adminv1.ReadyRequest{Needs: []*adminv1.Need{{Repository: heldRepo, Digest: is}}})
-	must(t, errors.Join(err, says(ready.String(), "raise the quota")))
+	must(t, errors.Join(err, checkContains(ready.String(), "raise the quota")))
 	gd.faulty.SetProject("prod", harbortest.Project{})
 
 	gd.kill() // the city gets it from the registry, and not from a spool
@@ -45,14 +45,14 @@ func testHoldsStaged(t *testing.T) {
 	gd.start()
 	sz.start()
 	p := hq.promote(heldRef+"@"+is, "", `{name: all, groups: ["**"]}`)
-	p.in("succeeded", 1)
-	gd.shows(heldRef, is)
-	sz.shows(heldRef, is)
-	gd.collect(old)
+	p.waitPhase("succeeded", 1)
+	gd.waitServes(heldRef, is)
+	sz.waitServes(heldRef, is)
+	gd.collectImage(old)
 	p.steer("rollback")
-	p.in("rolled-back", 1)
-	gd.shows(heldRef, was)
-	if got := received(gd); got > 0 {
+	p.waitPhase("rolled-back", 1)
+	gd.waitServes(heldRef, was)
+	if got := receivedBytes(gd); got > 0 {
 		t.Errorf("%v bytes of blobs were taken to move tags", got)
 	}
 }
@@ -71,52 +71,52 @@ func testHoldsMove(t *testing.T) {
 		_, err := gd.registry.Resolve(t.Context(), heldRepo, signature.Manifest.Digest)
 		return err
 	})
-	hq.quiet(heldRef, digest)
+	hq.waitDeliveredEverywhere(heldRef, digest)
 	gd.faulty.SetProject("fanout", harbortest.Project{Metadata: map[string]string{"public": "true"}})
 	hq.unpublish(heldRef)
-	gd.holdsAre(heldRepo, digest)
-	gd.saysOfHolds("warn", "is public")
+	gd.waitHolds(heldRepo, digest)
+	gd.requireHoldsCheck("warn", "is public")
 
 	gd.faulty.SetProject("prod", harbortest.Project{Quota: 100 << 10})
 	hq.push("prod/api:1", image(64<<10, 1))
-	hq.where("prod/api:1", "gd-a", func(w view.Site) error {
+	hq.waitRefStatus("prod/api:1", "gd-a", func(w view.Site) error {
 		text, err := json.Marshal(w)
-		return errors.Join(err, says(string(text), "quota", "of which 64 KiB are held content"))
+		return errors.Join(err, checkContains(string(text), "quota", "of which 64 KiB are held content"))
 	})
 	gd.faulty.SetProject("prod", harbortest.Project{})
 
 	gd.faulty.SetProject("fanout", harbortest.Project{})
 	gd.faulty.Turn(func(k *harbortest.Knobs) { k.NoMounts = true })
-	gd.saysOfHolds("warn", "does not mount")
+	gd.requireHoldsCheck("warn", "does not mount")
 	time.Sleep(30 * time.Second)
-	gd.holdsAre(heldRepo, digest)
+	gd.waitHolds(heldRepo, digest)
 	gd.faulty.Turn(func(k *harbortest.Knobs) { k.NoMounts = false })
-	gd.saysOfHolds("held content is in fanout/held")
-	gd.holdsAre(registry.HeldRepository, digest)
+	gd.requireHoldsCheck("held content is in fanout/held")
+	gd.waitHolds(registry.HeldRepository, digest)
 
-	gd.collect(signature)
-	gd.collect(img)
-	taken := received(gd)
+	gd.collectImage(signature)
+	gd.collectImage(img)
+	taken := receivedBytes(gd)
 	_, err := hq.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: heldRef})
 	must(t, err)
-	gd.shows(heldRef, digest)
-	gd.intact(heldRepo, signature.Manifest.Digest)
-	if got := received(gd) - taken; got > 0 {
+	gd.waitServes(heldRef, digest)
+	gd.requireIntact(heldRepo, signature.Manifest.Digest)
+	if got := receivedBytes(gd) - taken; got > 0 {
 		t.Errorf("%v bytes of blobs were taken for an undo", got)
 	}
-	gd.holdsAre(registry.HeldRepository)
+	gd.waitHolds(registry.HeldRepository)
 
 	// A copy that Harbor's replication brought goes, too.
 	m := img.Manifest
 	gd.faulty.PutManifest(registry.HeldRepository, local.HoldRef(registry.HeldRepository, "prod/api", digest).Tag, m.MediaType, m.Content)
 	hq.unpublish(heldRef)
-	eventually(t, "it is deleted", func() error { return gd.gone(heldRef) })
-	gd.holdsAre(registry.HeldRepository, digest)
-	gd.intact(registry.HeldRepository, digest)
+	eventually(t, "it is deleted", func() error { return gd.checkGone(heldRef) })
+	gd.waitHolds(registry.HeldRepository, digest)
+	gd.requireIntact(registry.HeldRepository, digest)
 	time.Sleep(9 * time.Minute)
-	gd.holdsAre(registry.HeldRepository)
+	gd.waitHolds(registry.HeldRepository)
 	for _, d := range []string{digest, signature.Manifest.Digest} {
-		eventually(t, "its manifests go", func() error { return gd.gone(registry.HeldRepository + ":" + d) })
+		eventually(t, "its manifests go", func() error { return gd.checkGone(registry.HeldRepository + ":" + d) })
 	}
 }
 
@@ -125,11 +125,11 @@ func TestHolds_QuotaAtAWave(t *testing.T) { inWorld(t, testHoldsQuotaAtAWave) }
 
 func testHoldsQuotaAtAWave(t *testing.T) {
 	hq, gd, _ := withHarborBelow(t, "holds: {staged: private}\n")
-	hq.stage()
+	hq.setStagedPolicy()
 	var refs []string
 	for _, ref := range []string{"prod/api:1", "prod/web:1"} {
 		digest := hq.push(ref, image(64<<10, 1))
-		hq.where(ref, "gd-a", inState("held"))
+		hq.waitRefStatus(ref, "gd-a", inState("held"))
 		refs = append(refs, ref+"@"+digest)
 	}
 	started, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: refs, PlanName: "plan.yaml",
@@ -137,10 +137,10 @@ func testHoldsQuotaAtAWave(t *testing.T) {
   {name: later, groups: [hq/gd], gates: {before: [{approval: {}}]}}]}}`)})
 	must(t, err)
 	p := startedRollout{hq, started.GetRollout().GetId()}
-	p.in("awaiting-approval", 1)
+	p.waitPhase("awaiting-approval", 1)
 	gd.faulty.SetProject("prod", harbortest.Project{Quota: 100 << 10})
 	p.steer("approve")
-	p.until("the rollout names the quota", func(r *catalogv1.Rollout) error { return says(fmt.Sprint(r.GetGroups()), "quota") })
+	p.waitUntil("the rollout names the quota", func(r *catalogv1.Rollout) error { return checkContains(fmt.Sprint(r.GetGroups()), "quota") })
 	for _, ref := range []string{"prod/api:1", "prod/web:1"} {
 		if writes := gd.faulty.TagWrites(ref); len(writes) > 0 {
 			t.Errorf("%s has moved: %v", ref, writes)
@@ -149,7 +149,7 @@ func testHoldsQuotaAtAWave(t *testing.T) {
 	gd.faulty.SetProject("prod", harbortest.Project{})
 	for _, ref := range refs {
 		ref, digest, _ := strings.Cut(ref, "@")
-		gd.shows(ref, digest)
+		gd.waitServes(ref, digest)
 	}
 }
 
@@ -162,22 +162,22 @@ func TestHolds_FailClosed(t *testing.T) {
 		t.Run(words, func(t *testing.T) {
 			inWorld(t, func(t *testing.T) {
 				hq, gd, _ := withHarborBelow(t, "holds: {staged: private}\n")
-				hq.quiet(heldRef, hq.push(heldRef, image(1000, 1)))
+				hq.waitDeliveredEverywhere(heldRef, hq.push(heldRef, image(1000, 1)))
 				gd.faulty.SetProject("fanout", project)
-				hq.stage()
+				hq.setStagedPolicy()
 				digest := hq.push(heldRef, image(64<<10, 1))
-				hq.where(heldRef, "gd-a", func(w view.Site) error { return says(w.Summary, words) })
+				hq.waitRefStatus(heldRef, "gd-a", func(w view.Site) error { return checkContains(w.Summary, words) })
 				p := hq.promote(heldRef+"@"+digest, "", `{name: all, groups: ["**"]}`)
-				p.until("the rollout names the reason", func(r *catalogv1.Rollout) error { return says(fmt.Sprint(r.GetGroups()), words) })
+				p.waitUntil("the rollout names the reason", func(r *catalogv1.Rollout) error { return checkContains(fmt.Sprint(r.GetGroups()), words) })
 				time.Sleep(time.Minute)
-				must(t, gd.gone(heldRepo+":"+digest))
-				gd.saysOfHolds("warn", words, "staged content does not arrive")
+				must(t, gd.checkGone(heldRepo+":"+digest))
+				gd.requireHoldsCheck("warn", words, "staged content does not arrive")
 
 				gd.faulty.SetProject("fanout", harbortest.Project{})
-				hq.where(heldRef, "gd-a", inState("held"))
-				gd.intact(registry.HeldRepository, digest)
-				must(t, gd.gone(heldRepo+":"+digest))
-				eventually(t, "doctor no longer warns", func() error { return says(gd.checkOfHolds(), "held and staged content") })
+				hq.waitRefStatus(heldRef, "gd-a", inState("held"))
+				gd.requireIntact(registry.HeldRepository, digest)
+				must(t, gd.checkGone(heldRepo+":"+digest))
+				eventually(t, "doctor no longer warns", func() error { return checkContains(gd.checkOfHolds(), "held and staged content") })
 			})
 		})
 	}
@@ -188,12 +188,12 @@ func TestHolds_NeverPrivate(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		hq, gd, _ := withHarborBelow(t, "holds: {staged: private}\n")
 		gd.faulty.Turn(func(k *harbortest.Knobs) { k.NoMounts = true })
-		hq.stage()
+		hq.setStagedPolicy()
 		digest := hq.push(heldRef, image(1000, 1))
-		hq.where(heldRef, "gd-a", inState("held"))
-		gd.saysOfHolds("warn", "does not mount", "staged content can be pulled")
+		hq.waitRefStatus(heldRef, "gd-a", inState("held"))
+		gd.requireHoldsCheck("warn", "does not mount", "staged content can be pulled")
 		hq.promote(heldRef+"@"+digest, "", `{name: all, groups: ["**"]}`)
-		gd.shows(heldRef, digest)
+		gd.waitServes(heldRef, digest)
 	})
 }
 

@@ -20,15 +20,15 @@ func TestWaitingTagIsHeld(t *testing.T) {
 		newer := hq.push("app/web:2", image(mib, 1))
 		time.Sleep(time.Minute)
 		link.Heal()
-		hq.where("app/web:2", "gd-a", inState("waiting", "older tags"))
+		hq.waitRefStatus("app/web:2", "gd-a", inState("waiting", "older tags"))
 		time.Sleep(25 * time.Second) // two sweeps
-		must(t, gd.gone("app/web:2"))
+		must(t, gd.checkGone("app/web:2"))
 		gd.faulty.CollectGarbage()
-		gd.shows("app/web:2", newer)
+		gd.waitServes("app/web:2", newer)
 		if n := link.Forward.Bytes(); n > 5*mib+4*chatter {
 			t.Errorf("%d bytes crossed the link", n)
 		}
-		gd.holdsNothing()
+		gd.waitNoHolds()
 	})
 }
 
@@ -41,7 +41,7 @@ func TestSeed_PartOfAnImageIsHeld(t *testing.T) {
 		hq.applyBudget(`{groups: [hq/gd], link: [{rate: 0}]}`, gd)
 		img := image(64<<10, 2)
 		digest, last := hq.push("app/web:1", img), registry.DigestOf(img.Blobs[2])
-		hq.where("app/web:1", "gd-a", inState("waiting"))
+		hq.waitRefStatus("app/web:1", "gd-a", inState("waiting"))
 		first, _ := hq.exportSeed("hq/gd")
 		second := seedDisk{last: first[last]}
 		delete(first, last)
@@ -49,7 +49,7 @@ func TestSeed_PartOfAnImageIsHeld(t *testing.T) {
 		time.Sleep(25 * time.Second) // two sweeps
 		gd.faulty.CollectGarbage()
 		gd.importSeed(second)
-		gd.shows("app/web:1", digest)
-		gd.holdsNothing()
+		gd.waitServes("app/web:1", digest)
+		gd.waitNoHolds()
 	})
 }

@@ -15,7 +15,7 @@ import (
 func TestHosts(t *testing.T) { inWorld(t, testHosts) }
 
 func testHosts(t *testing.T) {
-	s := layAtHome(t, spec{name: "hq-a", group: "hq", extra: witness})
+	s := prepareAtHome(t, spec{name: "hq-a", group: "hq", extra: witness})
 	s.settings = strings.Replace(s.settings, "http: {", "http: {hosts: [Fanout.example.com], ", 1)
 	s.start()
 	addr := s.addr(7402)

@@ -27,9 +27,9 @@ func testLinkAtRest(t *testing.T) {
 	}
 	sites := start(t, withKeys(t, specs...)...)
 	hq, link := sites["hq-a"], sites["hq-a"].world.Link("hq", "hq/gd")
-	sites["sz-a"].shows("app/web:1", hq.push("app/web:1", image(1<<10, 1)))
+	sites["sz-a"].waitServes("app/web:1", hq.push("app/web:1", image(1<<10, 1)))
 	time.Sleep(130 * time.Second) // until unused connections are closed
-	rate := carries(link, 2*time.Minute)
+	rate := measureLinkRate(link, 2*time.Minute)
 	if t.Logf("%.1f bytes a second", rate); rate > atRest {
 		t.Errorf("want at most %d", atRest)
 	}
@@ -47,7 +47,7 @@ func testLinkAtRest(t *testing.T) {
 	hung := time.Now()
 	sites["gd-a"].log.reset()
 	eventually(t, "the province attaches to the next root", func() error {
-		return says(sites["gd-a"].log.String(), `"attached to a parent"`)
+		return checkContains(sites["gd-a"].log.String(), `"attached to a parent"`)
 	})
 	if took := time.Since(hung); took > 20*time.Second {
 		t.Errorf("it left the root that hangs after %s", took)
@@ -73,10 +73,10 @@ func testDeadLinkAtRest(t *testing.T) {
 		return nil
 	})
 	time.Sleep(2 * time.Second)
-	if tree, err := ask[view.Tree](sz, "tree"); err != nil || tree.CutOff == nil {
+	if tree, err := getDocument[view.Tree](sz, "tree"); err != nil || tree.CutOff == nil {
 		t.Errorf("the city does not know that it is cut off: %+v, %v", tree, err)
 	}
-	hq.treeSays("gd-a", "unreachable")
+	hq.waitSiteState("gd-a", "unreachable")
 	if took := time.Since(died); took > time.Minute {
 		t.Errorf("it was noticed after %s", took)
 	}
@@ -97,7 +97,7 @@ func testStoppedLinkIsQuiet(t *testing.T) {
 		hq.push(fmt.Sprintf("app/web:%d", i), image(1<<10, 1))
 	}
 	time.Sleep(2 * time.Minute)
-	rate := carries(hq.linkTo(gd), 5*time.Minute)
+	rate := measureLinkRate(hq.linkTo(gd), 5*time.Minute)
 	if t.Logf("%.1f bytes a second", rate); rate > 2*atRest {
 		t.Errorf("want at most %d", 2*atRest)
 	}
@@ -127,8 +127,8 @@ func testRetriesStayAtTheSite(t *testing.T) {
 	hq.kill()
 	hq.start() // its first sweep finds them
 	link := hq.linkTo(gd)
-	t.Logf("%.0f bytes in the first two minutes", 120*carries(link, 2*time.Minute))
-	rate := carries(link, 11*time.Minute)
+	t.Logf("%.0f bytes in the first two minutes", 120*measureLinkRate(link, 2*time.Minute))
+	rate := measureLinkRate(link, 11*time.Minute)
 	if t.Logf("then %.1f bytes a second", rate); rate > 2*atRest {
 		t.Errorf("want at most %d", 2*atRest)
 	}

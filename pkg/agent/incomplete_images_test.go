@@ -24,7 +24,7 @@ func testIncomplete(t *testing.T) {
 	hq := runTree(t, map[string]*gate{"hq": newGate(t, embeddedRegistry(t))}, "hq")["hq"]
 	index := func(repo string) (arm string) {
 		entry := func(arch string) map[string]any {
-			d := hq.putArtifact(repo, "", nil, right([]byte(arch)))
+			d := hq.putArtifact(repo, "", nil, layerWithRightSize([]byte(arch)))
 			return map[string]any{"mediaType": d.GetMediaType(), "digest": d.GetDigest(),
 				"size": d.GetSize(), "platform": map[string]any{"os": "linux", "architecture": arch}}
 		}
@@ -38,7 +38,7 @@ func testIncomplete(t *testing.T) {
 		"app/config":   {kind: "blobs", digest: registry.DigestOf([]byte("{}")), want: "the config of platform linux/"},
 	} {
 		arm := index(repo)
-		digest, ref := cmp.Or(c.digest, arm), at(repo+":1")
+		digest, ref := cmp.Or(c.digest, arm), refOf(repo+":1")
 		hq.request(http.MethodDelete, "/v2/"+repo+"/"+c.kind+"/"+digest, "", nil)
 		_, err := hq.admin.PublishHere(t.Context(), ref, "", "user/test")
 		want := strings.ReplaceAll(c.want, "%s", digest)
@@ -63,11 +63,11 @@ func testPublishPartMissing(t *testing.T) {
 	must(t, err)
 	img, err := random.Image(64, 1)
 	must(t, err)
-	must(t, remote.Write(ref, img, via(t)))
-	g.refuses(func(r *http.Request) bool {
+	must(t, remote.Write(ref, img, viaTestNetwork(t)))
+	g.refuseRequests(func(r *http.Request) bool {
 		return r.Method == http.MethodGet && strings.Contains(r.URL.Path, "/manifests/sha256:")
 	})
-	_, err = hq.admin.PublishHere(t.Context(), at("app/a:1"), "", "user/test")
+	_, err = hq.admin.PublishHere(t.Context(), refOf("app/a:1"), "", "user/test")
 	if st := status.Convert(err); st.Code() != codes.FailedPrecondition ||
 		!strings.Contains(st.Message(), "lacks the manifest sha256:") ||
 		!strings.Contains(st.Message(), "push the image again") {

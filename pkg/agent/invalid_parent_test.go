@@ -141,7 +141,7 @@ func TestInvalidParent(t *testing.T) {
 func testInvalidParent(t *testing.T, bad *invalidParent, words string) {
 	hq := runTree(t, nil, "hq")["hq"]
 	n := networkOf(t)
-	site := lay(t, spec{name: "gd-a", group: "hq/gd", parents: []string{hq.Config.Fabric.Listen}})["gd-a"]
+	site := prepareSites(t, spec{name: "gd-a", group: "hq/gd", parents: []string{hq.Config.Fabric.Listen}})["gd-a"]
 	host := site.host
 	uplink, addr := n.world.Link(n.home.Name, host.Name), host.Addr(9000)
 	l, err := host.Env().Listen("tcp", addr)
@@ -151,7 +151,7 @@ func testInvalidParent(t *testing.T, bad *invalidParent, words string) {
 	site.start()
 	gd := site.inside()
 	first := hq.putArtifact("app/web", "1", nil).GetDigest()
-	gd.shows("app/web:1", first)
+	gd.waitServes("app/web:1", first)
 
 	uplink.Cut()
 	eventually(t, "the child names the reason", func() error {
@@ -166,13 +166,13 @@ func testInvalidParent(t *testing.T, bad *invalidParent, words string) {
 	})
 	calls := bad.calls.Load()
 	until(t, "more invalid messages", func() bool { return bad.calls.Load() >= calls+3 })
-	gd.shows("app/web:1", first)
+	gd.waitServes("app/web:1", first)
 
-	second := hq.putArtifact("app/web", "2", nil, right([]byte("layer"))).GetDigest()
+	second := hq.putArtifact("app/web", "2", nil, layerWithRightSize([]byte("layer"))).GetDigest()
 	uplink.Heal()
-	gd.shows("app/web:2", second)
+	gd.waitServes("app/web:2", second)
 	for _, digest := range []string{first, second} {
-		if err := gd.whole("app/web", digest); err != nil {
+		if err := gd.checkComplete("app/web", digest); err != nil {
 			t.Error(err)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 func TestJoin_ThroughAForwardedPort(t *testing.T) { inWorld(t, testJoinThroughAForwardedPort) }
 
 func testJoinThroughAForwardedPort(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	const public = "gateway.test:17400"
 	for _, c := range []struct {

@@ -26,7 +26,7 @@ func TestRegistryHosts_KeepServing(t *testing.T) { inWorld(t, testRegistryHostsK
 
 func testRegistryHostsKeepServing(t *testing.T) {
 	const life = 5 * time.Minute
-	f := newIssuing(t, life)
+	f := newIssuingFabric(t, life)
 	gd := f.joinWithHosts("hq/gd", "gd-a", "GD.example.com", "192.0.2.7")
 	roots := x509.NewCertPool()
 	eventually(t, "headquarters gets the registry's authority", func() error {
@@ -83,11 +83,11 @@ func testRegistryHostsKeepServing(t *testing.T) {
 func TestRegistryHosts_BelongToOneSite(t *testing.T) { inWorld(t, testRegistryHostsBelongToOneSite) }
 
 func testRegistryHostsBelongToOneSite(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	sz := f.joinWithHosts("hq/gd/sz", "sz-a", "sz.example.com")
 	time.Sleep(2 * time.Minute) // its token ends
-	for _, s := range []*joined{sz, gd, f.hq} {
+	for _, s := range []*joinedSite{sz, gd, f.hq} {
 		s.stop()
 	}
 	f.hq.start()
@@ -98,14 +98,14 @@ func testRegistryHostsBelongToOneSite(t *testing.T) {
 	} {
 		_, err := f.server().CreateToken(t.Context(), &adminv1.CreateTokenRequest{Group: "hq/gx", Site: "gx-a",
 			Key: enroll.NewToken().Key(), RegistryHosts: []string{host}})
-		wantError(t, host, err, want)
+		requireError(t, host, err, want)
 	}
 	greedy.Site.RegistryHosts = []string{"sz.example.com"}
 	_, err := greedy.Enroll(t.Context())
-	wantError(t, "a witness", err, "only for the agent's own registry")
+	requireError(t, "a witness", err, "only for the agent's own registry")
 	greedy.Site.Registry = config.Registry{Listen: greedy.Site.Host + ":5000"}
 	_, err = greedy.Enroll(t.Context())
-	wantError(t, "a host that the token lacks", err, "did not give sz.example.com")
+	requireError(t, "a host that the token lacks", err, "did not give sz.example.com")
 
 	gd.start()
 	f.token("hq/gd/sz", "sz-a", time.Hour, "sz.example.com") // the city itself may join again
@@ -115,7 +115,7 @@ func testRegistryHostsBelongToOneSite(t *testing.T) {
 func TestJoin_User(t *testing.T) { inWorld(t, testJoinUser) }
 
 func testJoinUser(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	token := func() *enroll.Enrollment {
 		e := &enroll.Enrollment{Token: enroll.NewToken(), Dial: dialer(t)}
@@ -145,7 +145,7 @@ func testJoinUser(t *testing.T) {
 	refused := func(e *enroll.Enrollment, user, dir, want string) {
 		t.Helper()
 		_, err := e.EnrollUser(t.Context(), user, dir)
-		wantError(t, user, err, want)
+		requireError(t, user, err, want)
 	}
 
 	e := token()
@@ -154,7 +154,7 @@ func testJoinUser(t *testing.T) {
 	refused(f.token("hq/gd", "gd-b", time.Hour), "ci", dir, "is for site gd-b")
 	e.Site = f.token("hq", "ci", time.Hour).Site
 	_, err := e.Enroll(t.Context())
-	wantError(t, "as a site", err, "is for user ci")
+	requireError(t, "as a site", err, "is for user ci")
 	first := joins(e)
 	refused(e, "ci", dir, "used already")
 	if files, _ := os.ReadDir(dir); len(files) != 3 {

@@ -21,7 +21,7 @@ import (
 func TestJoin_Pod(t *testing.T) { inWorld(t, testJoinPod) }
 
 func testJoinPod(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	var log lockedBuffer
 	j := &pod.Joiner{Pod: &pod.Pod{Name: "sz-0", Dir: t.TempDir(), DataDir: t.TempDir(), ChartDir: t.TempDir()}, Dial: dialer(t),
 		Logger: slog.New(slog.NewTextHandler(&log, nil))}
@@ -45,7 +45,7 @@ func testJoinPod(t *testing.T) {
 	}
 	logs := func(words ...string) {
 		t.Helper()
-		eventually(t, fmt.Sprint("the pod logs ", words), func() error { return says(log.String(), words...) })
+		eventually(t, fmt.Sprint("the pod logs ", words), func() error { return checkContains(log.String(), words...) })
 	}
 	certificate := func() string {
 		text, err := os.ReadFile(filepath.Join(j.Dir, identity.CertFile))
@@ -88,7 +88,7 @@ func testJoinPod(t *testing.T) {
 func TestJoin_NewMember(t *testing.T) { inWorld(t, testJoinNewMember) }
 
 func testJoinNewMember(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	f.join("hq/sz", "sz-0")
 	f.join("hq/sz", "sz-1")
 	time.Sleep(time.Minute) // headquarters learns the members
@@ -107,14 +107,14 @@ func testJoinNewMember(t *testing.T) {
 func TestRegistryHosts_Shared(t *testing.T) { inWorld(t, testRegistryHostsShared) }
 
 func testRegistryHostsShared(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	f.joinWithHosts("hq/sz", "sz-0", "sz.example.com")
 	create := func(group, site string, share bool) error {
 		_, err := f.server().CreateToken(t.Context(), &adminv1.CreateTokenRequest{Group: group, Site: site,
 			Key: enroll.NewToken().Key(), RegistryHosts: []string{"sz.example.com"}, ShareHosts: share})
 		return err
 	}
-	wantError(t, "a member", create("hq/sz", "sz-1", false), "host of site sz-0")
-	wantError(t, "another group", create("hq/gz", "gz-0", true), "host of site sz-0")
+	requireError(t, "a member", create("hq/sz", "sz-1", false), "host of site sz-0")
+	requireError(t, "another group", create("hq/gz", "gz-0", true), "host of site sz-0")
 	must(t, create("hq/sz", "sz-1", true))
 }

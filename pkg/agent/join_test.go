@@ -32,7 +32,7 @@ import (
 func TestJoin_ThroughTheTree(t *testing.T) { inWorld(t, testJoinThroughTheTree) }
 
 func testJoinThroughTheTree(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	sz := f.token("hq/gd/sz", "sz-a", time.Hour)
 	if want := gd.Config.Fabric.Listen; len(sz.Addresses) != 1 || sz.Addresses[0] != want {
@@ -61,7 +61,7 @@ func testJoinThroughTheTree(t *testing.T) {
 func TestJoin_Headquarters(t *testing.T) { inWorld(t, testJoinHeadquarters) }
 
 func testJoinHeadquarters(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	for group, want := range map[string]string{"hq": "checks: ['" + allowedCheck + "']", "hq/gd": "parents:"} {
 		file, err := f.token(group, "new", time.Hour).Enroll(t.Context())
 		must(t, err)
@@ -76,7 +76,7 @@ func testJoinHeadquarters(t *testing.T) {
 func TestJoin_Refusals(t *testing.T) { inWorld(t, testJoinRefusals) }
 
 func testJoinRefusals(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	good := f.token("hq/gd", "gd-a", time.Hour)
 	good.Addresses[0], _, _ = net.SplitHostPort(good.Addresses[0]) // the usual port
 	if _, err := good.Enroll(t.Context()); err != nil {
@@ -155,7 +155,7 @@ func testJoinBeforeTheAgentAnswers(t *testing.T) {
 func TestRenew(t *testing.T) { inWorld(t, testRenew) }
 
 func testRenew(t *testing.T) {
-	f := newIssuing(t, 8*time.Second)
+	f := newIssuingFabric(t, 8*time.Second)
 	gd := f.join("hq/gd", "gd-a")
 	sz := f.join("hq/gd/sz", "sz-a")
 	sz.stop()
@@ -167,7 +167,7 @@ func testRenew(t *testing.T) {
 		return nil
 	})
 	sz.start()
-	sz.attached()
+	sz.waitAttached()
 	if !sz.Identity.NotAfter().After(ended) {
 		t.Error("the city is attached with an ended certificate")
 	}
@@ -177,14 +177,14 @@ func testRenew(t *testing.T) {
 func TestRevoke(t *testing.T) { inWorld(t, testRevoke) }
 
 func testRevoke(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	gd := f.join("hq/gd", "gd-a")
 	dir := t.TempDir()
 	must(t, identity.Issue(f.ca, identity.ID{User: "alice"}, identity.IssueOptions{OutDir: dir}))
 	alice, err := identity.Load(identity.Files{Cert: filepath.Join(dir, identity.CertFile), Key: filepath.Join(dir, identity.KeyFile),
 		CA: filepath.Join(dir, identity.CACertFile)}, nil)
 	must(t, err)
-	for _, s := range []*joined{f.hq, gd} {
+	for _, s := range []*joinedSite{f.hq, gd} {
 		conn := dialGRPC(t, s.Config.Fabric.Listen, alice.ClientTLS(nil))
 		stream, err := healthv1.NewHealthClient(conn).Watch(t.Context(), &healthv1.HealthCheckRequest{Service: "live"})
 		if err == nil {
@@ -230,30 +230,30 @@ func testRevoke(t *testing.T) {
 	must(t, err)
 	old := gd.Config.DataDir
 	gd.stop()
-	again := &joined{t: t, file: file}
+	again := &joinedSite{t: t, file: file}
 	again.start()
-	again.attached()
+	again.waitAttached()
 	if again.Config.DataDir == old {
 		t.Error("the same site")
 	}
 	again.stop()
 	f.revoke(&adminv1.RevokeRequest{Site: "gd-a", Undo: true})
 	gd.start() // with its old certificate
-	gd.attached()
+	gd.waitAttached()
 }
 
 // TestRotate: all sites change to a new authority by themselves, also one that was off, while they stay attached.
 func TestRotate(t *testing.T) { inWorld(t, testRotate) }
 
 func testRotate(t *testing.T) {
-	f := newIssuing(t, time.Minute)
+	f := newIssuingFabric(t, time.Minute)
 	gd := f.join("hq/gd", "gd-a")
 	off := f.join("hq/hn", "hn-a")
 	off.stop()
 	must(t, identity.RotateCA(f.ca))
 	next, err := identity.LoadAuthority(f.ca, "")
 	must(t, err)
-	changed := func(s *joined, trusted int) {
+	changed := func(s *joinedSite, trusted int) {
 		t.Helper()
 		eventually(t, s.Config.Site+" has changed to the new authority", func() error {
 			if got := s.Identity.Certificate().Leaf.AuthorityKeyId; !bytes.Equal(got, next.Key()) || len(s.Identity.Authorities()) != trusted {
@@ -262,7 +262,7 @@ func testRotate(t *testing.T) {
 			return nil
 		})
 		if s != f.hq {
-			s.attached()
+			s.waitAttached()
 		}
 	}
 	changed(f.hq, 2)
@@ -283,7 +283,7 @@ func testRotate(t *testing.T) {
 func TestRenew_JoinedUnseen(t *testing.T) { inWorld(t, testRenewJoinedUnseen) }
 
 func testRenewJoinedUnseen(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	hn := f.join("hq/hn", "hn-a")
 	eventually(t, "headquarters knows the site", func() error {
 		if g, _ := f.hq.Node.Catalog().Group("hq/hn"); len(g.GetSites()) != 1 {
@@ -310,7 +310,7 @@ func testRenewJoinedUnseen(t *testing.T) {
 // TestToken_BelowANewParent: a script need not wait between the join of a province and the token of its city.
 func TestToken_BelowANewParent(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
-		f := newIssuing(t, time.Hour)
+		f := newIssuingFabric(t, time.Hour)
 		file, err := f.token("hq/gd", "gd-a", time.Hour).Enroll(t.Context())
 		must(t, err)
 		create := func() error {
@@ -318,12 +318,12 @@ func TestToken_BelowANewParent(t *testing.T) {
 				&adminv1.CreateTokenRequest{Group: "hq/gd/sz", Site: "sz-a", Key: enroll.NewToken().Key()})
 			return err
 		}
-		wantError(t, "a province that never starts", create(), "no agent of hq/gd is known")
+		requireError(t, "a province that never starts", create(), "no agent of hq/gd is known")
 
 		created := make(chan error, 1)
 		go func() { created <- create() }()
 		time.Sleep(time.Second)
-		(&joined{t: t, file: file}).start()
+		(&joinedSite{t: t, file: file}).start()
 		must(t, <-created)
 	})
 }

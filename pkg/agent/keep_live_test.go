@@ -15,20 +15,20 @@ import (
 func TestKeep_OnlyWhatHasArrivedCounts(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		hq, city := startKeepingCity(t, 3)
-		signature := "app/web:" + catalog.SignatureTags(hq.build("app/web", "1.0"))[0]
+		signature := "app/web:" + catalog.SignatureTags(hq.pushBuilds("app/web", "1.0"))[0]
 		signed := hq.push(signature, image(100, 1))
-		city.shows("app/web:1.2", hq.build("app/web", "1.1", "1.2"))
-		city.shows(signature, signed)
+		city.waitServes("app/web:1.2", hq.pushBuilds("app/web", "1.1", "1.2"))
+		city.waitServes(signature, signed)
 
 		hq.stopLink("hq/gd/sz")
 		for _, tag := range []string{"2.0", "2.1", "2.2"} {
 			hq.push("app/web:"+tag, image(200<<10, 1))
 		}
-		city.settlesOn("app/web", "1.0 1.1 1.2")
+		city.requireSettledTags("app/web", "1.0 1.1 1.2")
 		city.kill()
 		city.start()
-		city.settlesOn("app/web", "1.0 1.1 1.2")
-		city.shows(signature, signed)
+		city.requireSettledTags("app/web", "1.0 1.1 1.2")
+		city.waitServes(signature, signed)
 
 		hq.applyBudget("{groups: [hq/gd/sz], link: [{rate: 200kbps}]}")
 		until(t, "the new images have replaced the old ones", func() bool {
@@ -38,7 +38,7 @@ func TestKeep_OnlyWhatHasArrivedCounts(t *testing.T) {
 			}
 			return strings.Join(tags, " ") == "2.0 2.1 2.2"
 		})
-		city.loses(signature)
+		city.waitGone(signature)
 	})
 }
 
@@ -48,15 +48,15 @@ func TestKeep_RefusedImageReplacesNothing(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"},
 			spec{name: "sz", group: "hq/sz", fake: true, harbor: true, extra: "subscribe: {keep: 1}\n"})
 		hq, city := sites["hq"], sites["sz"]
-		old := hq.build("prod/web", "1")
-		city.shows("prod/web:1", old)
+		old := hq.pushBuilds("prod/web", "1")
+		city.waitServes("prod/web:1", old)
 		next := image(100, 1)
-		city.refuses(next.Manifest.Digest)
+		city.refusePulls(next.Manifest.Digest)
 		hq.push("prod/web:2", next)
-		city.stays("prod/web:1", old)
-		city.refuses()
+		city.requireTagStays("prod/web:1", old)
+		city.refusePulls()
 		time.Sleep(15 * time.Minute)
-		city.loses("prod/web:1")
+		city.waitGone("prod/web:1")
 	})
 }
 
@@ -66,22 +66,22 @@ func TestKeep_ChannelStays(t *testing.T) {
 		t.Run(repo, func(t *testing.T) {
 			inWorld(t, func(t *testing.T) {
 				hq, city := startKeepingCity(t, 2)
-				hq.stage()
-				live := hq.build(repo, "1.0")
-				hq.promote(repo+":1.0@"+live, "live", everywhere).in("succeeded", 1)
+				hq.setStagedPolicy()
+				live := hq.pushBuilds(repo, "1.0")
+				hq.promote(repo+":1.0@"+live, "live", everywhere).waitPhase("succeeded", 1)
 				for _, tag := range []string{"1.1", "1.2", "1.3", "1.4"} {
-					hq.promote(repo+":"+tag+"@"+hq.build(repo, tag), "", everywhere).in("succeeded", 1)
+					hq.promote(repo+":"+tag+"@"+hq.pushBuilds(repo, tag), "", everywhere).waitPhase("succeeded", 1)
 				}
-				city.settlesOn(repo, want)
-				city.intact(repo, live)
-				hq.where(repo+":live", "sz", inState("delivered"))
+				city.requireSettledTags(repo, want)
+				city.requireIntact(repo, live)
+				hq.waitRefStatus(repo+":live", "sz", inState("delivered"))
 
 				city.kill()
-				hq.build(repo, "1.5")
-				hq.where(repo+":live", "sz", inState("delivered"))
+				hq.pushBuilds(repo, "1.5")
+				hq.waitRefStatus(repo+":live", "sz", inState("delivered"))
 				must(t, os.RemoveAll(city.dataPath("")))
 				city.start()
-				city.shows(repo+":live", live)
+				city.waitServes(repo+":live", live)
 			})
 		})
 	}
@@ -92,17 +92,17 @@ func TestKeep_VersionsComeAndGo(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		hq, city := startKeepingCity(t, 1)
 		for _, version := range []string{"v1", "v2", "3fa9c1e", "v3"} {
-			hq.promote("app/web:test@"+hq.build("app/web", "test"), version, everywhere).in("succeeded", 1)
+			hq.promote("app/web:test@"+hq.pushBuilds("app/web", "test"), version, everywhere).waitPhase("succeeded", 1)
 		}
-		hq.build("app/web", "test")
-		city.settlesOn("app/web", "3fa9c1e test v3")
+		hq.pushBuilds("app/web", "test")
+		city.requireSettledTags("app/web", "3fa9c1e test v3")
 
 		again := hq.promote("app/web:v1", "", everywhere)
-		again.in("succeeded", 1)
-		if city.gone("app/web:v1") == nil {
+		again.waitPhase("succeeded", 1)
+		if city.checkGone("app/web:v1") == nil {
 			t.Error("the rollout has succeeded, and the city lacks its tag")
 		}
-		city.settlesOn("app/web", "test v1 v3")
+		city.requireSettledTags("app/web", "test v1 v3")
 		if third := hq.promote("app/web:v1", "", everywhere); third != again {
 			t.Error("the promotion of a live tag has started a rollout")
 		}
@@ -117,20 +117,20 @@ func TestKeep_PinSparesTags(t *testing.T) {
 		for _, tag := range []string{"1.0", "moves", "goes"} {
 			hq.push("app/web:"+tag, running)
 		}
-		hq.build("app/web", "1.1")
-		city.settlesOn("app/web", "1.1")
+		hq.pushBuilds("app/web", "1.1")
+		city.requireSettledTags("app/web", "1.1")
 
 		pin := "app/web@" + running.Manifest.Digest
-		_, err := hq.publishes(&adminv1.PublishRequest{Ref: pin})
+		_, err := hq.publish(&adminv1.PublishRequest{Ref: pin})
 		must(t, err)
-		hq.build("app/web", "1.2")
-		city.settlesOn("app/web", "1.0 1.2 goes moves")
+		hq.pushBuilds("app/web", "1.2")
+		city.requireSettledTags("app/web", "1.0 1.2 goes moves")
 
 		hq.unpublish("app/web:goes")
-		city.shows("app/web:moves", hq.build("app/web", "moves"))
-		city.settlesOn("app/web", "1.0 moves")
+		city.waitServes("app/web:moves", hq.pushBuilds("app/web", "moves"))
+		city.requireSettledTags("app/web", "1.0 moves")
 		hq.unpublish(pin)
-		city.settlesOn("app/web", "moves")
+		city.requireSettledTags("app/web", "moves")
 	})
 }
 
@@ -141,10 +141,10 @@ func TestKeep_OnlyOwnReleasesReplaceAVersion(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq", own: true, extra: "holds: {duration: 1m}\n"},
 			spec{name: "sz", group: "hq/sz", extra: "subscribe: {keep: 1}\n"})
 		hq, city := sites["hq"], sites["sz"]
-		hq.treeSays("sz", "synced")
+		hq.waitSiteState("sz", "synced")
 		release := func(tag, wave string) startedRollout {
-			r := hq.promote("app/web:"+tag+"@"+hq.build("app/web", tag), "", wave)
-			r.in("succeeded", 1)
+			r := hq.promote("app/web:"+tag+"@"+hq.pushBuilds("app/web", tag), "", wave)
+			r.waitPhase("succeeded", 1)
 			return r
 		}
 		release("1.0", "{name: cities, groups: [hq/sz]}")
@@ -152,18 +152,18 @@ func TestKeep_OnlyOwnReleasesReplaceAVersion(t *testing.T) {
 			release(tag+"-rc", "{name: lab, groups: [hq]}")
 			bad := release(tag, everywhere)
 			bad.steer("rollback")
-			bad.ends("rolled-back")
+			bad.waitEnded("rolled-back")
 		}
-		hq.build("app/web", "test")
-		city.settlesOn("app/web", "1.0 test")
+		hq.pushBuilds("app/web", "test")
+		city.requireSettledTags("app/web", "1.0 test")
 
 		release("1.3-rc", "{name: lab, groups: [hq]}") // the others settle now at the latest
 		hq.deleteTag("app/web:1.0")
-		city.settlesOn("app/web", "1.0 1.3-rc")
+		city.requireSettledTags("app/web", "1.0 1.3-rc")
 		city.kill()
 		must(t, os.RemoveAll(city.dataPath("")))
 		city.start()
-		city.settlesOn("app/web", "1.0 1.3-rc")
+		city.requireSettledTags("app/web", "1.0 1.3-rc")
 	})
 }
 
@@ -174,34 +174,34 @@ func TestPropagate_LiveReleaseWaits(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq", extra: "publish: {deletes: propagate}\nsweep: {interval: 20s}\n"},
 			spec{name: "sz", group: "hq/sz"})
 		hq, city := sites["hq"], sites["sz"]
-		hq.treeSays("sz", "synced")
-		hq.stage()
+		hq.waitSiteState("sz", "synced")
+		hq.setStagedPolicy()
 		var live string
 		for _, tag := range []string{"0.9", "1.0", "1.1"} {
-			live = hq.build("prod/web", tag)
-			hq.promote("prod/web:"+tag+"@"+live, "", everywhere).in("succeeded", 1)
+			live = hq.pushBuilds("prod/web", tag)
+			hq.promote("prod/web:"+tag+"@"+live, "", everywhere).waitPhase("succeeded", 1)
 		}
-		hq.promote("prod/web:1.1", "live", everywhere).in("succeeded", 1)
+		hq.promote("prod/web:1.1", "live", everywhere).waitPhase("succeeded", 1)
 		signature := "prod/web:" + catalog.SignatureTags(live)[0]
 		signed := hq.push(signature, image(100, 1))
-		city.settlesOn("prod/web", "0.9 1.0 1.1 live")
+		city.requireSettledTags("prod/web", "0.9 1.0 1.1 live")
 
 		for _, tag := range []string{"live", "1.1", "1.0", "0.9"} {
 			hq.deleteTag("prod/web:" + tag)
 		}
 		hq.deleteTag(signature)
-		city.settlesOn("prod/web", "1.0 1.1 live")
-		city.shows(signature, signed)
-		hq.treeSays("hq", "degraded")
+		city.requireSettledTags("prod/web", "1.0 1.1 live")
+		city.waitServes(signature, signed)
+		hq.waitSiteState("hq", "degraded")
 
 		_, err := hq.admin.AllowDeletions(t.Context(), &adminv1.AllowDeletionsRequest{Refs: []string{"prod/web:1.1"}})
 		must(t, err)
 		_, err = hq.admin.RestoreDeletions(t.Context(), &adminv1.RestoreDeletionsRequest{All: true})
 		must(t, err)
-		hq.shows(liveRef, live)
-		hq.shows(signature, signed)
-		city.settlesOn("prod/web", "1.0 live")
-		hq.treeSays("hq", "synced")
+		hq.waitServes(liveRef, live)
+		hq.waitServes(signature, signed)
+		city.requireSettledTags("prod/web", "1.0 live")
+		hq.waitSiteState("hq", "synced")
 	})
 }
 
@@ -211,19 +211,19 @@ func TestPropagate_RollbackStaysSigned(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq", extra: "publish: {deletes: propagate}\nsweep: {interval: 20s}\n"},
 			spec{name: "sz", group: "hq/sz"})
 		hq, city := sites["hq"], sites["sz"]
-		hq.treeSays("sz", "synced")
-		hq.stage()
-		signature := "prod/web:" + catalog.SignatureTags(hq.build("prod/web", "1.1"))[0]
+		hq.waitSiteState("sz", "synced")
+		hq.setStagedPolicy()
+		signature := "prod/web:" + catalog.SignatureTags(hq.pushBuilds("prod/web", "1.1"))[0]
 		signed := hq.push(signature, image(100, 1))
-		hq.promote("prod/web:1.1", "live", everywhere).in("succeeded", 1)
-		hq.build("prod/web", "1.2")
-		hq.promote("prod/web:1.2", "live", everywhere).in("succeeded", 1)
-		city.shows(signature, signed)
+		hq.promote("prod/web:1.1", "live", everywhere).waitPhase("succeeded", 1)
+		hq.pushBuilds("prod/web", "1.2")
+		hq.promote("prod/web:1.2", "live", everywhere).waitPhase("succeeded", 1)
+		city.waitServes(signature, signed)
 
 		hq.deleteTag("prod/web:1.1")
 		hq.deleteTag(signature)
 		time.Sleep(5 * time.Minute)
-		city.shows(signature, signed)
-		hq.treeSays("hq", "degraded", "wait for approval: 1")
+		city.waitServes(signature, signed)
+		hq.waitSiteState("hq", "degraded", "wait for approval: 1")
 	})
 }

@@ -24,16 +24,16 @@ func testSiteShowsOnlySelectedTags(t *testing.T) {
 	for _, tag := range []string{"2.0.0", "2", "latest"} {
 		hq.push("app/web:"+tag, img)
 	}
-	sites["sz-a"].shows("app/web:3.0", hq.push("app/web:3.0", image(100, 1)))
+	sites["sz-a"].waitServes("app/web:3.0", hq.push("app/web:3.0", image(100, 1)))
 	for _, tag := range []string{"2.0.0", "2", "latest"} {
-		gd.shows("app/web:"+tag, img.Manifest.Digest)
-		hq.where("app/web:"+tag, "gd-a", inState("delivered"))
+		gd.waitServes("app/web:"+tag, img.Manifest.Digest)
+		hq.waitRefStatus("app/web:"+tag, "gd-a", inState("delivered"))
 	}
-	hq.where("app/web:3.0", "gd-a", inState("unsubscribed", "subscribe.tags of hq/gd"))
-	hq.treeSays("gd-a", "synced")
-	must(t, gd.gone("app/web:3.0"))
+	hq.waitRefStatus("app/web:3.0", "gd-a", inState("unsubscribed", "subscribe.tags of hq/gd"))
+	hq.waitSiteState("gd-a", "synced")
+	must(t, gd.checkGone("app/web:3.0"))
 	why, err := hq.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:3.0", Site: "gd-a"})
-	must(t, errors.Join(err, says(why.String(), "subscribe.tags of hq/gd does not select the tag 3.0")))
+	must(t, errors.Join(err, checkContains(why.String(), "subscribe.tags of hq/gd does not select the tag 3.0")))
 }
 
 // TestSignatureStaysUntilItsImageGoes: the signature of a child follows its index. It leaves when the tag has moved.
@@ -50,17 +50,17 @@ func testSignatureStaysUntilItsImageGoes(t *testing.T) {
 	signed := hq.push(signature, image(100, 1))
 	index := registrytest.NewIndex(child.Manifest)
 	hq.push("app/web:latest", registrytest.Image{Manifest: index})
-	gd.shows(signature, signed)
-	hq.where("app/web:latest", "gd-a", inState("delivered"))
+	gd.waitServes(signature, signed)
+	hq.waitRefStatus("app/web:latest", "gd-a", inState("delivered"))
 
 	next := hq.push("app/web:latest", image(mib, 1))
 	time.Sleep(20 * time.Second)
-	if d, err := gd.registry.Resolve(t.Context(), "app/web", "latest"); d.GetDigest() != index.Digest || gd.gone(signature) == nil {
+	if d, err := gd.registry.Resolve(t.Context(), "app/web", "latest"); d.GetDigest() != index.Digest || gd.checkGone(signature) == nil {
 		t.Fatalf("while the next image arrives, the tag shows %v (%v), and its signature must be there", d, err)
 	}
-	gd.shows("app/web:latest", next)
+	gd.waitServes("app/web:latest", next)
 	time.Sleep(time.Second)
-	must(t, gd.gone(signature))
+	must(t, gd.checkGone(signature))
 }
 
 // TestCityHoldsOnlyWhatItKeeps: records leave when every member has removed their tags, and return when they are needed.
@@ -75,12 +75,12 @@ func testCityHoldsOnlyWhatItKeeps(t *testing.T) {
 	push := func(tags ...string) {
 		for _, tag := range tags {
 			digests[tag] = hq.push("app/web:"+tag, image(100, 1))
-			a.shows("app/web:"+tag, digests[tag])
+			a.waitServes("app/web:"+tag, digests[tag])
 		}
 	}
 	push("1", "2", "3", "4")
-	a.holds(2)
-	b.shows("app/web:3", digests["3"])
+	a.waitRecordCount(2)
+	b.waitServes("app/web:3", digests["3"])
 	for s, partial := range map[*site]int{hq: 0, a: 1, b: 1} {
 		images, err := s.admin.Images(t.Context(), &adminv1.ImagesRequest{Repository: "none"})
 		must(t, err)
@@ -89,7 +89,7 @@ func testCityHoldsOnlyWhatItKeeps(t *testing.T) {
 		}
 	}
 	_, err := a.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "a"})
-	must(t, says(fmt.Sprint(err), "subscribe.keep limits it to the newest 2 images", "ask an agent of hq"))
+	must(t, checkContains(fmt.Sprint(err), "subscribe.keep limits it to the newest 2 images", "ask an agent of hq"))
 	stream, err := hq.admin.Verify(t.Context(), &adminv1.VerifyRequest{Site: "a"})
 	for m := (&adminv1.VerifyResponse{}); err == nil; m, err = stream.Recv() {
 		if d := m.GetDifference(); d != nil {
@@ -101,13 +101,13 @@ func testCityHoldsOnlyWhatItKeeps(t *testing.T) {
 	}
 
 	hq.unpublish("app/web:4")
-	b.shows("app/web:2", digests["2"])
+	b.waitServes("app/web:2", digests["2"])
 	b.kill()
 	push("5", "6")
 	time.Sleep(3 * time.Minute)
 	b.start()
 	eventually(t, "the member that was away removes the older tags", func() error {
-		return errors.Join(b.gone("app/web:2"), b.gone("app/web:3"))
+		return errors.Join(b.checkGone("app/web:2"), b.checkGone("app/web:3"))
 	})
 
 	for _, keep := range []string{"keep: 5", "keep: 1"} {
@@ -117,12 +117,12 @@ func testCityHoldsOnlyWhatItKeeps(t *testing.T) {
 			s.start()
 		}
 		if keep == "keep: 5" {
-			a.shows("app/web:1", digests["1"])
+			a.waitServes("app/web:1", digests["1"])
 		}
 	}
-	a.holds(1)
-	must(t, errors.Join(a.gone("app/web:1"), b.gone("app/web:5")))
-	hq.treeSays("b", "synced")
+	a.waitRecordCount(1)
+	must(t, errors.Join(a.checkGone("app/web:1"), b.checkGone("app/web:5")))
+	hq.waitSiteState("b", "synced")
 }
 
 // TestKeepAfterSubscribingAgain: tags from before a repository left the subscription count for keep when it returns.
@@ -137,16 +137,16 @@ func testKeepAfterSubscribingAgain(t *testing.T) {
 		a.settings = regexp.MustCompile(`\[base/.*\]`).ReplaceAllString(a.settings, to)
 		a.start()
 	}
-	a.shows("base/os:1", hq.push("base/os:1", image(100, 1)))
-	a.shows("app/web:1", hq.push("app/web:1", image(100, 1)))
+	a.waitServes("base/os:1", hq.push("base/os:1", image(100, 1)))
+	a.waitServes("app/web:1", hq.push("app/web:1", image(100, 1)))
 	subscribe("[base/*]")
-	a.holds(1)
+	a.waitRecordCount(1)
 	hq.push("app/web:2", image(100, 1))
 	newest := hq.push("app/web:3", image(100, 1))
 	time.Sleep(time.Minute)
 	subscribe("[base/*, app/*]")
-	a.shows("app/web:3", newest)
-	eventually(t, "the old tag is removed", func() error { return a.gone("app/web:1") })
+	a.waitServes("app/web:3", newest)
+	eventually(t, "the old tag is removed", func() error { return a.checkGone("app/web:1") })
 }
 
 // A province shows only the newest tags of each repository. It removes older ones that it delivered, and delivers them
@@ -163,7 +163,7 @@ func testKeepTheNewest(t *testing.T) {
 	shown := func(s *site, refs ...string) {
 		t.Helper()
 		for _, ref := range refs {
-			s.shows(ref, digests[ref])
+			s.waitServes(ref, digests[ref])
 		}
 	}
 	publish := func(ref string) {
@@ -175,33 +175,33 @@ func testKeepTheNewest(t *testing.T) {
 		publish(cosign(n))
 	}
 	local, drifted := gd.push("app/web:local", image(1<<10, 1)), gd.push(tag(2), image(1<<10, 1))
-	gd.reports("Drift")
+	gd.waitEvents("Drift")
 	for n := 4; n <= 6; n++ {
 		publish(tag(n))
 	}
-	gd.loses(tag(1), tag(3), cosign(1), cosign(3))
+	gd.waitGone(tag(1), tag(3), cosign(1), cosign(3))
 	shown(gd, tag(4), tag(5), tag(6))
-	gd.shows(tag(2), drifted)
+	gd.waitServes(tag(2), drifted)
 	if held := gd.holdFiles(); len(held) > 0 {
 		t.Errorf("what is not kept is held: %v", held)
 	}
 	for _, asked := range []*site{hq, gd} {
-		asked.where(tag(1), "gd-a", inState("unsubscribed"))
-		asked.where(tag(6), "gd-a", inState("delivered"))
-		asked.where(tag(1), "sz-a", inState("delivered"))
+		asked.waitRefStatus(tag(1), "gd-a", inState("unsubscribed"))
+		asked.waitRefStatus(tag(6), "gd-a", inState("delivered"))
+		asked.waitRefStatus(tag(1), "sz-a", inState("delivered"))
 	}
 
 	hq.unpublish(tag(6))
-	gd.loses(tag(6))
+	gd.waitGone(tag(6))
 	shown(gd, tag(3), cosign(3))
 
 	gd.restartWith("keep: 3", "keep: 1")
-	gd.loses(tag(3), tag(4), cosign(3))
+	gd.waitGone(tag(3), tag(4), cosign(3))
 	shown(gd, tag(5))
 	gd.restartWith("keep: 1", "keep: 0")
 	shown(gd, tag(1), cosign(1), tag(3), tag(4), tag(5))
-	gd.shows("app/web:local", local)
-	sz.loses(tag(6))
+	gd.waitServes("app/web:local", local)
+	sz.waitGone(tag(6))
 	shown(sz, tag(1), tag(2), tag(3), tag(4), tag(5), cosign(1), cosign(2), cosign(3))
 }
 
@@ -214,15 +214,15 @@ func testKeepEndsADelivery(t *testing.T) {
 		spec{name: "gd-a", group: "hq/gd", extra: "subscribe: {keep: 1}\nlimits: {download: 4Mbps}\n"})
 	hq, gd := all["hq-a"], all["gd-a"]
 	hq.push("app/web:v1", image(size, 1))
-	until(t, "the first is being delivered", func() bool { return received(gd) > mib })
-	gd.shows("app/web:v2", hq.push("app/web:v2", image(1<<10, 1)))
+	until(t, "the first is being delivered", func() bool { return receivedBytes(gd) > mib })
+	gd.waitServes("app/web:v2", hq.push("app/web:v2", image(1<<10, 1)))
 	until(t, "nothing is left to do", func() bool {
 		m := gd.groups()["hq/gd"].GetMembers()[0]
-		return m.GetState() == "synced" && m.GetBytesLeft() == 0 && sum("fanout_transfer_active_flights", gd) == 0
+		return m.GetState() == "synced" && m.GetBytesLeft() == 0 && sumMetric("fanout_transfer_active_flights", gd) == 0
 	})
-	if n := received(gd); n >= size {
+	if n := receivedBytes(gd); n >= size {
 		t.Errorf("%v bytes of %d have come", n, size)
 	}
-	must(t, gd.gone("app/web:v1"))
-	hq.where("app/web:v1", "gd-a", inState("unsubscribed"))
+	must(t, gd.checkGone("app/web:v1"))
+	hq.waitRefStatus("app/web:v1", "gd-a", inState("unsubscribed"))
 }

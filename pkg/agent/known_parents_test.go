@@ -18,9 +18,9 @@ import (
 func TestKnownParents(t *testing.T) { inWorld(t, testKnownParents) }
 
 func testKnownParents(t *testing.T) {
-	f := newIssuing(t, 2*time.Minute)
+	f := newIssuingFabric(t, 2*time.Minute)
 	gd := f.join("hq/gd", "gd-a")
-	hq := f.members()
+	hq := f.addMembers()
 	time.Sleep(5 * time.Second)
 	gd.stop()
 	hq[0].stop()
@@ -33,7 +33,7 @@ func testKnownParents(t *testing.T) {
 	time.Sleep(time.Until(gd.Identity.NotAfter()) + time.Second)
 	must(t, os.RemoveAll(gd.Config.DataDir))
 	gd.start()
-	gd.attached()
+	gd.waitAttached()
 
 	t.Log("it forwards the request of a new city")
 	f.join("hq/gd/sz", "sz-a")

@@ -27,7 +27,7 @@ func warnsOnlyOf(t *testing.T, r interface{ GetWarnings() []string }, err error,
 func TestLeaving_User(t *testing.T) { inWorld(t, testLeavingUser) }
 
 func testLeavingUser(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	f.hq.stop()
 	hash, err := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
 	must(t, err)
@@ -69,8 +69,8 @@ func testLeavingUser(t *testing.T) {
 func TestLeaving_Site(t *testing.T) { inWorld(t, testLeavingSite) }
 
 func testLeavingSite(t *testing.T) {
-	f := newIssuing(t, time.Hour)
-	f.members()
+	f := newIssuingFabric(t, time.Hour)
+	f.addMembers()
 	revoked, err := f.hq.admin.Revoke(t.Context(), &adminv1.RevokeRequest{Group: "hq/gd", Site: "gd-a"})
 	warnsOnlyOf(t, revoked, err)
 	revoked, err = f.hq.admin.Revoke(t.Context(), &adminv1.RevokeRequest{Group: "hq", Site: "hq-c"})

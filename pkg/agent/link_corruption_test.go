@@ -85,24 +85,24 @@ func TestAlteredOnTheLink(t *testing.T) {
 			hq, gd, sz := all["hq-a"], all["gd-a"], all["sz-a"]
 			gd.stop()
 			img := registrytest.NewImage(1, bytes.Repeat([]byte(mark), 5*store.PieceSize/len(mark)))
-			all["hq-b"].shows(ref, hq.push(ref, img))
+			all["hq-b"].waitServes(ref, hq.push(ref, img))
 			for i, h := range harms {
 				h.left.Store(tt.times[i])
 			}
 			if gd.start(); tt.words != nil {
-				hq.where(ref, "gd-a", failsWith(tt.words...))
-				hq.treeSays("gd-a", "degraded", append(tt.words, ref+": ", "next attempt")...)
-				hq.where(ref, "sz-a", failsWith("gd-a"))
-				sz.shows("app/other:1", hq.push("app/other:1", image(1<<10, 2)))
-				if gd.stores(img) || sz.stores(img) || errors.Join(gd.gone(ref), sz.gone(ref)) != nil {
+				hq.waitRefStatus(ref, "gd-a", failsWith(tt.words...))
+				hq.waitSiteState("gd-a", "degraded", append(tt.words, ref+": ", "next attempt")...)
+				hq.waitRefStatus(ref, "sz-a", failsWith("gd-a"))
+				sz.waitServes("app/other:1", hq.push("app/other:1", image(1<<10, 2)))
+				if gd.storesImage(img) || sz.storesImage(img) || errors.Join(gd.checkGone(ref), sz.checkGone(ref)) != nil {
 					t.Error("a registry has the layer or the tag")
 				}
 				harms[0].left.Store(0)
 				harms[1].left.Store(0)
 			}
-			gd.shows(ref, img.Manifest.Digest)
-			sz.shows(ref, img.Manifest.Digest)
-			hq.treeSays("gd-a", "synced")
+			gd.waitServes(ref, img.Manifest.Digest)
+			sz.waitServes(ref, img.Manifest.Digest)
+			hq.waitSiteState("gd-a", "synced")
 			if harms[0].done.Load() == 0 || harms[2].done.Load() != tt.times[2] {
 				t.Error("nothing was damaged")
 			}

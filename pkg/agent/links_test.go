@@ -42,7 +42,7 @@ func testLinkFigures(t *testing.T) {
 	}
 
 	// The first image arrives late, as backlog, and the second one as a push.
-	hq.treeSays("sz-a", "synced")
+	hq.waitSiteState("sz-a", "synced")
 	_, err := hq.admin.SetBudgets(t.Context(), &adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{{
 		Name: "office", Groups: []string{"hq/gd"}, Timezone: "Asia/Shanghai",
 		Link: []*catalogv1.RatePeriod{{Days: 127, From: 8 * 60, To: 19 * 60, Rate: 5e6}}, // the test begins at 8:00 there
@@ -58,7 +58,7 @@ func testLinkFigures(t *testing.T) {
 		t.Errorf("while the link is cut, the links are %v", got)
 	}
 	wire.Heal()
-	hq.where("app:old", "gd-a", inState("delivering"))
+	hq.waitRefStatus("app:old", "gd-a", inState("delivering"))
 	fresh := hq.push("app:new", image(2*mib, 1))
 	time.Sleep(12 * time.Second)
 	gd := links("hq/gd")[0]
@@ -80,14 +80,14 @@ func testLinkFigures(t *testing.T) {
 	if n, _ := carrier.metric(`fanout_link_backlog_bytes{class="backlog"}`); n == 0 {
 		t.Error("the carrier's metric has no backlog")
 	}
-	hq.quiet("app:old", old)
-	hq.quiet("app:new", fresh)
+	hq.waitDeliveredEverywhere("app:old", old)
+	hq.waitDeliveredEverywhere("app:new", fresh)
 
 	carrier.kill()
-	sz.shows("app:3", hq.push("app:3", image(mib/2, 1)))
+	sz.waitServes("app:3", hq.push("app:3", image(mib/2, 1)))
 	carrier.start()
 	eventually(t, "all members answer", func() error {
-		doc, err := ask[view.Links](hq, "links")
+		doc, err := getDocument[view.Links](hq, "links")
 		if len(doc.Absent) > 0 {
 			return fmt.Errorf("%v", doc.Absent)
 		}
@@ -118,7 +118,7 @@ func TestLinkEstimate(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"},
 			spec{name: "sz", group: "hq/gd/sz", extra: "limits: {download: 100Mbps}\n"})
 		hq := sites["hq"]
-		hq.treeSays("sz", "synced")
+		hq.waitSiteState("sz", "synced")
 		hq.applyBudget("{groups: [hq/gd], link: [{rate: 100kbps}]}", sites["gd"])
 		hq.push("app:1", image(mib, 1))
 		time.Sleep(5 * time.Second)

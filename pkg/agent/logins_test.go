@@ -70,7 +70,7 @@ func testLogins(t *testing.T) {
 	if _, err := treev1.NewTreeServiceClient(conn).Identify(ctx, &treev1.IdentifyRequest{}); status.Code(err) != codes.Unimplemented {
 		t.Errorf("a service for agents answered a person: %v", err)
 	}
-	if _, err := s.as(identity.ID{Group: "hq/gd", Site: "gd-b"}).Identify(t.Context(), &treev1.IdentifyRequest{}); err != nil {
+	if _, err := s.clientAs(identity.ID{Group: "hq/gd", Site: "gd-b"}).Identify(t.Context(), &treev1.IdentifyRequest{}); err != nil {
 		t.Errorf("an agent on the same port: %v", err)
 	}
 	logged, err := s.Calls.Calls(time.Time{}, func(calls.Call) bool { return true })

@@ -18,11 +18,11 @@ func testLongDigests(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd", "hq/gd/sz")
 	hq, sz := tree["hq"], tree["hq/gd/sz"]
 	content, config := registrytest.Bytes(1, 700_000), []byte(`{"long":true}`)
-	layer := hq.long("app/a", content)
-	manifest := map[string]any{"config": hq.long("app/a", config), "layers": []any{layer}}
+	layer := hq.putSHA512("app/a", content)
+	manifest := map[string]any{"config": hq.putSHA512("app/a", config), "layers": []any{layer}}
 	image := hq.putRaw("app/a", "1", registry.MediaTypeOCIManifest, manifest)
-	sz.shows("app/a:1", image)
-	sz.state("app/a:1", "")
+	sz.waitServes("app/a:1", image)
+	sz.waitRefState("app/a:1", "")
 	var done *adminv1.VerifyDone
 	err := sz.auditor.Verify(t.Context(), &adminv1.VerifyRequest{Deep: true}, "local", func(m *adminv1.VerifyResponse) error {
 		if done = m.GetDone(); m.GetDifference() != nil {
@@ -50,8 +50,8 @@ func testLongDigests(t *testing.T) {
 		return nil
 	})
 	for _, site := range tree {
-		site.state("app/a:1", "")
-		if done, diffs := site.verified(); done.GetState() != "equal" {
+		site.waitRefState("app/a:1", "")
+		if done, diffs := site.runVerify(); done.GetState() != "equal" {
 			t.Errorf("%s: %v, %v", site.Config.Site, done, diffs)
 		}
 	}

@@ -48,7 +48,7 @@ func BenchmarkManifests_Heap(b *testing.B) {
 				tree := runTree(b, map[string]*gate{"hq/gd": {url: embeddedRegistry(b)}}, "hq", "hq/gd")
 				stop := peakHeap()
 				digest, total := tree["hq"].putIndex("app/many:1", shape.n, shape.size)
-				tree["hq/gd"].shows("app/many:1", digest)
+				tree["hq/gd"].waitServes("app/many:1", digest)
 				b.ReportMetric(float64(stop())/float64(total), "heap/manifests")
 			}
 		})

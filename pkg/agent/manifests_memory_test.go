@@ -13,8 +13,8 @@ func testManifestsBytesAreNotHeld(t *testing.T) {
 	hq, gd := tree["hq"], tree["hq/gd"]
 	const ref, n = "app/many:1", 8
 	digest, total := hq.putIndex(ref, n, 512<<10)
-	gd.shows(ref, digest)
-	if err := gd.whole("app/many", digest); err != nil {
+	gd.waitServes(ref, digest)
+	if err := gd.checkComplete("app/many", digest); err != nil {
 		t.Error(err)
 	}
 

@@ -18,14 +18,14 @@ func testManyPending(t *testing.T) {
 	gates := map[string]*gate{"hq/gd": newGate(t, embeddedRegistry(t))}
 	sites := runTreeWith(t, gates, map[string]string{"hq/gd": "mode: shadow\n"}, "hq", "hq/gd")
 	hq := sites["hq"]
-	central, province := newCounting(t, "http://"+hq.reg), newCounting(t, "http://"+sites["hq/gd"].reg)
-	for _, c := range []*counting{province, central} {
-		c.put(t, "app/first", "1", note("first"))
+	central, province := newCountingRegistry(t, "http://"+hq.reg), newCountingRegistry(t, "http://"+sites["hq/gd"].reg)
+	for _, c := range []*countingRegistry{province, central} {
+		c.put(t, "app/first", "1", annotatedIndex("first"))
 	}
 	hq.reportsAt("app/first:1", "s1", "delivered")
-	province.put(t, "old/app0", "0", note("another"))
+	province.put(t, "old/app0", "0", annotatedIndex("another"))
 	for i := range many {
-		central.put(t, fmt.Sprint("old/app", i%10), fmt.Sprint(i), note("old"))
+		central.put(t, fmt.Sprint("old/app", i%10), fmt.Sprint(i), annotatedIndex("old"))
 	}
 	eventually(t, "the tree has the numbers", func() error {
 		m := hq.overview.Tree("hq/gd").GetGroups()[0].GetMembers()[0]
@@ -34,13 +34,13 @@ func testManyPending(t *testing.T) {
 		}
 		return nil
 	})
-	if n := hq.sum("fanout_site_accepted_refs", "missing"); n != many-1 {
+	if n := hq.sumMetric("fanout_site_accepted_refs", "missing"); n != many-1 {
 		t.Errorf("the metric has %d", n)
 	}
 	if s := hq.stateAt("app/first:1", "s1"); s.GetState() != "delivered" {
 		t.Errorf("the oldest ref: %v", s)
 	}
-	all := &sent[adminv1.PendingResponse]{ctx: t.Context()}
+	all := &recordingStream[adminv1.PendingResponse]{ctx: t.Context()}
 	must(t, hq.admin.Pending(&adminv1.PendingRequest{Site: "s1", All: true}, all))
 	var refs []*adminv1.PendingAtSite
 	for _, r := range all.all {
@@ -64,7 +64,7 @@ func testAcceptedNewRecord(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
 	hq.push("app/web:1")
 	hq.reportsAt("app/web:1", "s0", "delivered")
-	ref := at("app/web:1")
+	ref := refOf("app/web:1")
 	raw, _ := hq.desired.Record(ref)
 	behind := &treev1.SiteHealth{Site: "s0", Group: "hq", State: "synced", Revision: raw.GetRevision() - 1}
 	// A worker that looks at the ref again ends the difference, so each attempt reports it.

@@ -41,14 +41,14 @@ func TestMarker_EarlierForm(t *testing.T) { inWorld(t, testMarkerEarlierForm) }
 
 func testMarkerEarlierForm(t *testing.T) {
 	m := newMaster(t, embeddedRegistry(t), "")
-	m.start().ready()
-	m.hasMarker()
+	m.start().waitReady()
+	m.waitMarker()
 	m.stop()
 	tag := registry.MarkerTag(m.cfg.Site)
 	ref, err := name.ParseReference(strings.TrimPrefix(m.cfg.Registry.URL, "http://")+"/"+registry.MarkerRepository+":"+tag, name.Insecure)
 	must(t, err)
 	read := func() (img v1.Image, counter string) {
-		img, err := remote.Image(ref, via(t))
+		img, err := remote.Image(ref, viaTestNetwork(t))
 		must(t, err)
 		manifest, err := img.Manifest()
 		must(t, err)
@@ -64,7 +64,7 @@ func testMarkerEarlierForm(t *testing.T) {
 		`{"schemaVersion":2,"mediaType":%q,"config":{"mediaType":"application/vnd.oci.empty.v1+json","digest":%q,"size":2},`+
 			`"layers":[],"annotations":{"io.fanout.counter":%q}}`, registry.MediaTypeOCIManifest, empty, counter)}
 	must(t, client.PutManifest(t.Context(), registry.MarkerRepository, tag, earlier))
-	m.start().ready()
+	m.start().waitReady()
 	eventually(t, "the marker is an ordinary image", func() error {
 		img, now := read()
 		manifest, err := img.Manifest()

@@ -92,7 +92,7 @@ func testMarkerRemovesThePile(t *testing.T, upgraded bool) {
 		}
 		return counters
 	}
-	s := layAtHome(t, spec{name: "hq-a", group: "hq", extra: "registry: " + g.config + "\n", prepare: func(a *Agent) {
+	s := prepareAtHome(t, spec{name: "hq-a", group: "hq", extra: "registry: " + g.config + "\n", prepare: func(a *Agent) {
 		if upgraded {
 			must(t, a.Store.WriteValue(history.MarkerKey, history.Counts{Confirmed: pile, Intended: pile}))
 		}

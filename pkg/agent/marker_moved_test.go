@@ -17,8 +17,8 @@ func testMarkerMissedRestoreMovesNoTagBack(t *testing.T) {
 	restore := h.a.faulty.Backup()
 	web, api := h.push(h.a, "shop/web:live"), h.push(h.b, "shop/api:live")
 	h.restoreUnnoticed(restore)
-	h.bothShow("shop/web:live", web)
-	h.bothShow("shop/api:live", api)
+	h.waitBothServe("shop/web:live", web)
+	h.waitBothServe("shop/api:live", api)
 	h.awaitStatus(time.Minute, nil)
 	if h.a.agent.history.DistrustNow().Losses != 0 {
 		t.Fatal("the marker has shown the restore, so the test proves nothing")
@@ -26,5 +26,5 @@ func testMarkerMissedRestoreMovesNoTagBack(t *testing.T) {
 
 	h.a.faulty.SetTag("shop/web", "live", old) // Harbor's API sends no webhook
 	time.Sleep(10 * time.Minute)
-	h.bothShow("shop/web:live", old)
+	h.waitBothServe("shop/web:live", old)
 }

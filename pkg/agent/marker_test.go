@@ -27,7 +27,7 @@ func testMarkerFirstPushAfterALoss(t *testing.T) {
 	old := hq.push("app/web:1")
 	shows := func(digest string) func() error {
 		return func() error {
-			if rec, _ := hq.Node.Catalog().Get(at("app/web:1")); rec.GetTarget().GetDigest() != digest {
+			if rec, _ := hq.Node.Catalog().Get(refOf("app/web:1")); rec.GetTarget().GetDigest() != digest {
 				return fmt.Errorf("it has %v", rec)
 			}
 			return nil
@@ -49,7 +49,7 @@ func testMarkerFirstPushAfterALoss(t *testing.T) {
 	digest, err := img.Digest()
 	must(t, err)
 	must(t, hq.Registry.DeleteTag(t.Context(), registry.MarkerRepository, registry.MarkerTag(hq.Config.Site)))
-	must(t, remote.Write(ref, img, via(t)))
+	must(t, remote.Write(ref, img, viaTestNetwork(t)))
 	hq.handleEvent(t.Context(), registry.Event{
 		Action: registry.ActionPush, Repository: "app/web", Tag: "1", Digest: digest.String(), Time: time.Now(),
 	})
@@ -60,7 +60,7 @@ func testMarkerFirstPushAfterALoss(t *testing.T) {
 		return nil
 	})
 	eventually(t, "the catalog has the second push", shows(digest.String()))
-	hq.shows("app/web:1", digest.String())
+	hq.waitServes("app/web:1", digest.String())
 }
 
 // TestMarker_PushUnderTheDeliveryAfterALoss: a registry of headquarters was wiped, and a client pushes just
@@ -70,36 +70,36 @@ func TestMarker_PushUnderTheDeliveryAfterALoss(t *testing.T) {
 }
 
 func testMarkerPushUnderTheDeliveryAfterALoss(t *testing.T) {
-	before, after := newCounting(t, embeddedRegistry(t)), newCounting(t, embeddedRegistry(t))
+	before, after := newCountingRegistry(t, embeddedRegistry(t)), newCountingRegistry(t, embeddedRegistry(t))
 	s := newSwitchable(t, before)
 	g := newGate(t, s.url)
 	m := newMaster(t, g.url, "")
 	m.cfg.Sweep.Interval = time.Hour
-	m.start().ready()
+	m.start().waitReady()
 	const ref = "app/web:1"
-	push := func(c *counting, text string) string {
-		digest := c.put(t, "app/web", "1", note(text))
+	push := func(c *countingRegistry, text string) string {
+		digest := c.put(t, "app/web", "1", annotatedIndex(text))
 		m.handleEvent(t.Context(), registry.Event{Action: registry.ActionPush, Repository: "app/web", Tag: "1",
 			Digest: digest, Time: time.Now()})
 		return digest
 	}
 	push(before, "first")
-	m.publishes(ref)
-	m.hasMarker()
+	m.waitPublished(ref)
+	m.waitMarker()
 
 	var second atomic.Value
 	once := sync.OnceFunc(func() { second.Store(push(after, "second")) })
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		if r.Method == http.MethodPut && r.URL.Path == "/v2/app/web/manifests/1" {
 			once()
 		}
 		return false
 	})
-	m.raisedMarker()
+	m.waitMarkerRaised()
 	s.use(t, after)
 	m.queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "the push is published", func() error {
-		if rec, _ := m.Node.Catalog().Get(at(ref)); rec.GetTarget().GetDigest() != second.Load() {
+		if rec, _ := m.Node.Catalog().Get(refOf(ref)); rec.GetTarget().GetDigest() != second.Load() {
 			return fmt.Errorf("%v was pushed, and it has %v", second.Load(), rec)
 		}
 		return nil
@@ -113,31 +113,31 @@ func TestMarker_PushesBeforeALossIsNoticed(t *testing.T) {
 	t.Parallel()
 	for _, restored := range []bool{false, true} {
 		subtestInWorld(t, fmt.Sprintf("restored=%t", restored), func(t *testing.T) {
-			before, after := newCounting(t, embeddedRegistry(t)), newCounting(t, embeddedRegistry(t))
+			before, after := newCountingRegistry(t, embeddedRegistry(t)), newCountingRegistry(t, embeddedRegistry(t))
 			s := newSwitchable(t, before)
 			m := newMaster(t, s.url, "")
 			m.cfg.Sweep.Interval = time.Hour
-			m.start().ready()
+			m.start().waitReady()
 			const known, unreported, added = "app/web:known", "app/web:unreported", "app/new:1"
-			push := func(c *counting, id, text string, reported bool) string {
-				digest := c.put(t, at(id).Repository, at(id).Tag, note(text))
+			push := func(c *countingRegistry, id, text string, reported bool) string {
+				digest := c.put(t, refOf(id).Repository, refOf(id).Tag, annotatedIndex(text))
 				if reported {
 					m.handleEvent(t.Context(), registry.Event{
-						Action: registry.ActionPush, Repository: at(id).Repository, Tag: at(id).Tag, Digest: digest, Time: time.Now(),
+						Action: registry.ActionPush, Repository: refOf(id).Repository, Tag: refOf(id).Tag, Digest: digest, Time: time.Now(),
 					})
 				}
 				return digest
 			}
 			push(before, known, "first", true)
 			old := push(before, unreported, "first", true)
-			m.publishes(known, unreported)
-			m.hasMarker()
+			m.waitPublished(known, unreported)
+			m.waitMarker()
 			if restored {
 				push(before, known, "second", true)
 				push(after, known, "first", false)
 			}
 
-			m.raisedMarker()
+			m.waitMarkerRaised()
 			s.use(t, after)
 			push(after, unreported, "other", false)
 			want := map[string]string{known: push(after, known, "third", true),
@@ -145,7 +145,7 @@ func TestMarker_PushesBeforeALossIsNoticed(t *testing.T) {
 			until(t, "the loss is noticed", func() bool { return m.history.DistrustNow().Losses == 1 })
 			for id, digest := range want {
 				eventually(t, id+" is published", func() error {
-					rec, _ := m.Node.Catalog().Get(at(id))
+					rec, _ := m.Node.Catalog().Get(refOf(id))
 					if got := rec.GetTarget().GetDigest(); got != digest {
 						return fmt.Errorf("%s, want %s", got, digest)
 					}
@@ -153,7 +153,7 @@ func TestMarker_PushesBeforeALossIsNoticed(t *testing.T) {
 				})
 			}
 			until(t, "the push that was not reported is listed", func() bool {
-				conflicts := slices.Collect(m.Node.Catalog().Conflicts(at(unreported)))
+				conflicts := slices.Collect(m.Node.Catalog().Conflicts(refOf(unreported)))
 				return len(conflicts) == 1
 			})
 		})

@@ -19,7 +19,7 @@ func TestMasterDown_Pipelines(t *testing.T) {
 				a, b, all := startBalancedMasters(t, spec{name: "gd-a", group: "hq/gd"})
 				a.publishSkippingOffline("app/web:1", a.push("app/web:1", image(1<<10, 1)))
 				begin(a, b, all["hq-w"], all["gd-a"])
-				b.staysOffered(5 * time.Second)
+				b.requireStaysOffered(5 * time.Second)
 				asked := b
 				if name == "registry" || name == "read-only" {
 					asked = a // its agent is the pipeline's first address, and still answers
@@ -28,8 +28,8 @@ func TestMasterDown_Pipelines(t *testing.T) {
 					asked.publishSkippingOffline(ref, b.push(ref, image(1<<10, 1)), "gd-a")
 				}
 				rollout := asked.promote("app/web:2", "stable", "{name: all, groups: ['**']}")
-				rollout.ends(catalog.RolloutSucceeded)
-				rollout.group("hq", catalog.GroupOffline, "hq-a")
+				rollout.waitEnded(catalog.RolloutSucceeded)
+				rollout.waitGroupPhase("hq", catalog.GroupOffline, "hq-a")
 			})
 		})
 	}
@@ -41,7 +41,7 @@ func TestMasterDown_CopyBelowIsDurable(t *testing.T) {
 		a, b, _ := startBalancedMasters(t, spec{name: "gd-a", group: "hq/gd", extra: "subscribe: {exclude: [city/**]}\n"},
 			spec{name: "hn-w", group: "hq/hn", extra: witness},
 			spec{name: "cs-a", group: "hq/hn/cs", extra: "subscribe: {repositories: [city/**]}\n"})
-		a.stage()
+		a.setStagedPolicy()
 		b.kill()
 		digests := map[string]string{}
 		for ref, below := range map[string]string{"app/web:2": "gd-a", "prod/web:2": "gd-a", "city/web:2": "cs-a"} {
@@ -53,7 +53,7 @@ func TestMasterDown_CopyBelowIsDurable(t *testing.T) {
 		must(t, os.RemoveAll(filepath.Join(a.dir, "data")))
 		b.start()
 		for ref, digest := range digests {
-			b.shows(ref, digest)
+			b.waitServes(ref, digest)
 		}
 	})
 }
@@ -68,7 +68,7 @@ func TestMasterDown_TooFewCopies(t *testing.T) {
 		}
 
 		// A master that only refuses the image is not replaced.
-		b.rejects("refused")
+		b.rejectTag("refused")
 		a.push("app/web:refused", image(1<<10, 1))
 		a.publishKeepsWaiting(skipping("app/web:refused"))
 
@@ -77,14 +77,14 @@ func TestMasterDown_TooFewCopies(t *testing.T) {
 		img := image(1<<10, 1)
 		a.push("app/web:2", img)
 		a.publishKeepsWaiting(&adminv1.PublishRequest{Ref: "app/web:2"}, "hq-b", "--wait --skip-offline")
-		a.awaits("app/web:2", &adminv1.WaitGoal{SkipOffline: true, MinPercent: 95}, false, 3, 1)
+		a.publishAndRequireSites("app/web:2", &adminv1.WaitGoal{SkipOffline: true, MinPercent: 95}, false, 3, 1)
 
 		a.pushIndex("app/web", "platforms", img.Manifest)
 		a.push("other/web:1", image(1<<10, 1))
 		for _, ref := range []string{"app/web:platforms", "other/web:1"} {
 			began := time.Now()
-			_, err := a.publishes(skipping(ref))
-			must(t, says(fmt.Sprint(err), "hq-b", "no site below", "lower publish.copies"))
+			_, err := a.publish(skipping(ref))
+			must(t, checkContains(fmt.Sprint(err), "hq-b", "no site below", "lower publish.copies"))
 			if took := time.Since(began); took > 5*time.Second {
 				t.Errorf("%s failed only after %s", ref, took)
 			}
@@ -97,9 +97,9 @@ func TestMasterDown_TooFewCopies(t *testing.T) {
 		// The advice works while the master is down.
 		for _, s := range []*site{a, all["hq-w"]} {
 			s.restartWith("dataDir:", "publish: {copies: 1}\ndataDir:")
-			s.ready()
+			s.waitReady()
 		}
-		a.publishesCopies("other/web:1", 1)
+		a.publishAndRequireCopies("other/web:1", 1)
 	})
 }
 
@@ -109,7 +109,7 @@ func TestPublish_PushAtOtherMaster(t *testing.T) {
 		a, b, _ := threeMembers(t, spec{fake: true, extra: "sweep: {interval: 1h}\n"})
 		for range 2 {
 			digest := b.push("app/web:live", image(1<<10, 1))
-			all, err := a.publishes(&adminv1.PublishRequest{Ref: "app/web:live", Wait: true})
+			all, err := a.publish(&adminv1.PublishRequest{Ref: "app/web:live", Wait: true})
 			must(t, err)
 			if got := all[len(all)-1].GetDigest(); got != digest {
 				t.Fatalf("%s was confirmed, want %s", got, digest)
@@ -131,7 +131,7 @@ func TestMasterDown_EarlierPushes(t *testing.T) {
 
 		publish := func(ref string, failover bool) error {
 			goal := &adminv1.WaitGoal{SkipOffline: true}
-			_, err := a.publishes(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal, Failover: failover})
+			_, err := a.publish(&adminv1.PublishRequest{Ref: ref, Wait: true, Goal: goal, Failover: failover})
 			return err
 		}
 		promote := func(ref string, skipOffline bool) error {
@@ -142,7 +142,7 @@ func TestMasterDown_EarlierPushes(t *testing.T) {
 		for _, err := range []error{
 			publish("app/web:live", false), publish("app/web:live", true), promote("app/web:live", true), promote("app/web:1", false),
 		} {
-			must(t, says(fmt.Sprint(err), "hq-b can't say whether a newer"))
+			must(t, checkContains(fmt.Sprint(err), "hq-b can't say whether a newer"))
 		}
 		must(t, publish("app/web:1", false))
 		must(t, publish("app/web:1", true))

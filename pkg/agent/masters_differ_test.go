@@ -42,21 +42,21 @@ func testMastersDifferLostTags(t *testing.T) {
 	for _, s := range []*site{h.a, h.b, h.witness} {
 		s.stop()
 		s.start()
-		s.ready()
+		s.waitReady()
 	}
 	time.Sleep(10 * time.Minute)
 	h.awaitStatus(time.Minute, []string{"tags-lost"}, words...)
 	list, err := h.a.admin.Deletions(t.Context(), &adminv1.DeletionsRequest{})
 	must(t, err)
-	must(t, says(view.DeletionsOf(list).Text(view.Style{}), "shop/web:2", "expiring (lost)", "2 tags lost"))
+	must(t, checkContains(view.DeletionsOf(list).Text(view.Style{}), "shop/web:2", "expiring (lost)", "2 tags lost"))
 	allowed, err := h.a.admin.AllowDeletions(t.Context(), &adminv1.AllowDeletionsRequest{All: true})
 	if err != nil || allowed.GetSettled() != 0 {
 		t.Fatalf("allow --all must not delete lost tags everywhere: %v, %v", allowed, err)
 	}
 
 	h.restoreAll(2)
-	h.bothShow("shop/web:2", web)
-	h.bothShow("shop/api:1", api)
+	h.waitBothServe("shop/web:2", web)
+	h.waitBothServe("shop/api:1", api)
 	h.awaitStatus(time.Minute, nil)
 }
 
@@ -91,7 +91,7 @@ func testMastersDifferIntendedDeletions(t *testing.T) {
 	h.a.faulty.SetTag("shop/web", "3", "")
 	within(t, 10*time.Minute, "the deletion is listed", func() error {
 		list, _ := h.a.admin.Deletions(t.Context(), &adminv1.DeletionsRequest{})
-		return says(list.String(), "shop/web:3")
+		return checkContains(list.String(), "shop/web:3")
 	})
 	h.awaitStatus(time.Minute, nil)
 	h.restoreAll(0)

@@ -29,20 +29,20 @@ func testTwoMastersAnyOneDown(t *testing.T) {
 	const moving, fixed = "app/web:latest", "app/web:fixed"
 	m.push(m.a, moving)
 	m.push(m.a, fixed)
-	m.settled()
+	m.waitSettled()
 	for _, root := range []*site{m.a, m.b} {
 		without := func(what string, stop, start func(), working ...*site) {
 			t.Logf("%s is down, and %s was the root", what, root.name)
-			root.lead()
+			root.becomeRoot()
 			stop()
 			for _, at := range working {
 				m.push(at, fmt.Sprintf("app/%s:%s-%s", what, at.name, root.name))
 			}
 			m.push(working[0], moving)
-			m.equal(append(working, m.gd)...)
+			m.waitServeAll(append(working, m.gd)...)
 			start()
-			m.settled()
-			m.b.hasNoConflicts()
+			m.waitSettled()
+			m.b.requireNoConflicts()
 		}
 		notify := func(on bool) { m.a.killRegistry(); m.a.startRegistry(on) }
 		without("registry", m.a.killRegistry, func() { m.a.startRegistry(true) }, m.b)
@@ -54,14 +54,14 @@ func testTwoMastersAnyOneDown(t *testing.T) {
 			m.a.start()
 		}, m.b)
 		without("witness", m.w.kill, func() {
-			root.doctorSays("quorum", "warn", "3 members", "hq-w can't be reached now", "while one more is down, nothing is published")
+			root.waitDoctorCheck("quorum", "warn", "3 members", "hq-w can't be reached now", "while one more is down, nothing is published")
 			m.w.start()
 		}, m.a, m.b)
 	}
 	eventually(t, "the metrics say how many follow the root, and how far each is", func() error {
 		for _, s := range []*site{m.a, m.b, m.w} {
-			connected, revision := sum("fanout_tree_members_connected", s), sum("fanout_tree_revision", s)
-			if connected != 3*sum("fanout_tree_root", s) || revision != sum("fanout_tree_head_revision", m.a) || revision == 0 {
+			connected, revision := sumMetric("fanout_tree_members_connected", s), sumMetric("fanout_tree_revision", s)
+			if connected != 3*sumMetric("fanout_tree_root", s) || revision != sumMetric("fanout_tree_head_revision", m.a) || revision == 0 {
 				return fmt.Errorf("%s has %v members and revision %v", s.name, connected, revision)
 			}
 		}
@@ -78,21 +78,21 @@ func testLoopsAreImpossible(t *testing.T) {
 	first, second := image(1<<10, 1), image(1<<10, 1)
 	move := func(at *site, img registrytest.Image) {
 		m.pushed["app/web:latest"] = at.push("app/web:latest", img)
-		m.settled()
+		m.waitSettled()
 	}
 	move(m.a, first)
 	move(m.b, second)
 	move(m.a, first) // hq-b showed it before, and its own agent put it
 	m.b.kill()
 	m.b.start()
-	m.b.ready()
+	m.b.waitReady()
 	move(m.b, second)
 	m.gd.kill()
 	m.gd.start()
-	m.gd.ready()
+	m.gd.waitReady()
 	time.Sleep(6 * time.Second) // for some sweeps
 	for _, s := range []*site{m.a, m.b, m.gd} {
-		if revision := sum("fanout_tree_revision", s); revision != 4 {
+		if revision := sumMetric("fanout_tree_revision", s); revision != 4 {
 			t.Errorf("%s is at revision %v after 4 pushes", s.name, revision)
 		}
 	}
@@ -109,26 +109,26 @@ func testAgentsDataLost(t *testing.T) {
 		ref := fmt.Sprintf("app/web-%d:1", i)
 		m.pushed[ref] = m.a.push(ref, image(2*chatter, 1))
 	}
-	m.settled()
+	m.waitSettled()
 
 	// A province, with a tag that was changed there meanwhile, and one that headquarters never had.
 	local := m.gd.push("local/x:1", image(1<<10, 1))
 	lose(m.gd)
 	m.gd.push("app/web-0:1", image(1<<10, 1))
-	carried := meter(t, m.a.world.Link("hq", "hq/gd"))
+	carried := startLinkMeter(t, m.a.world.Link("hq", "hq/gd"))
 	m.gd.start()
-	m.settled()
+	m.waitSettled()
 	carried(0, 0)
-	m.gd.shows("local/x:1", local)
+	m.gd.waitServes("local/x:1", local)
 
 	// A member of headquarters: one tag was pushed elsewhere meanwhile, one here.
 	lose(m.b)
 	time.Sleep(3 * time.Second) // so that the times of the pushes decide
 	m.push(m.a, "app/web-1:1")
-	m.equal(m.gd)
+	m.waitServeAll(m.gd)
 	m.push(m.b, "app/web-2:1")
 	m.b.start()
-	m.settled()
+	m.waitSettled()
 }
 
 // A tag is pushed at one master, and a moment later at the other, while the first push is on its way there, is being put,
@@ -150,11 +150,11 @@ func testNoPushIsLost(t *testing.T) {
 	}
 	time.Sleep(10 * time.Second)
 	for ref, digest := range later {
-		if m.a.lists(digest) != nil {
+		if m.a.checkConflictLoser(digest) != nil {
 			m.pushed[ref] = digest
 		}
 	}
-	m.settled()
+	m.waitSettled()
 }
 
 // A master's agent is about to put the tag of a push at the other master. At that moment, a client pushes the tag here and
@@ -166,7 +166,7 @@ func testPublishDuringADelivery(t *testing.T) {
 	m, g := startGatedMasters(t)
 	waiting := make(chan struct{})
 	once := sync.OnceFunc(func() { close(waiting) })
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		if putsTag(r) {
 			once()
 			time.Sleep(3 * time.Second)
@@ -175,17 +175,17 @@ func testPublishDuringADelivery(t *testing.T) {
 	})
 	m.push(m.a, ref)
 	<-waiting
-	g.refuses(nil)
+	g.refuseRequests(nil)
 	m.push(m.b, ref)
 	eventually(t, "publish answers with what was pushed there", func() error {
-		answers, err := m.b.publishes(&adminv1.PublishRequest{Ref: ref})
+		answers, err := m.b.publish(&adminv1.PublishRequest{Ref: ref})
 		if !slices.ContainsFunc(answers, func(p *adminv1.PublishResponse) bool { return p.GetDigest() == m.pushed[ref] }) {
 			return errors.Join(err, fmt.Errorf("it answers %v", answers))
 		}
 		return err
 	})
 	time.Sleep(3 * time.Second)
-	m.settled()
+	m.waitSettled()
 }
 
 // A conflict is resolved while a master still shows the push that lost, because its registry accepts no tags. At each
@@ -195,37 +195,37 @@ func TestResolvedConflictStaysResolved(t *testing.T) { inWorld(t, testResolvedCo
 func testResolvedConflict(t *testing.T) {
 	const ref = "app/web:1"
 	m, g := startGatedMasters(t)
-	m.a.lead()
+	m.a.becomeRoot()
 	m.b.kill()
 	m.push(m.a, ref)
 	lost := m.b.push(ref, image(1<<10, 1))
-	m.equal(m.gd)
+	m.waitServeAll(m.gd)
 	var refused atomic.Int64
-	g.refuses(func(r *http.Request) bool { return putsTag(r) && refused.Add(1) > 0 })
+	g.refuseRequests(func(r *http.Request) bool { return putsTag(r) && refused.Add(1) > 0 })
 	m.b.start()
-	eventually(t, "the conflict is listed", func() error { return m.a.lists(lost) })
+	eventually(t, "the conflict is listed", func() error { return m.a.checkConflictLoser(lost) })
 	_, err := m.a.admin.SettleConflict(t.Context(), &adminv1.SettleConflictRequest{Ref: ref, Keep: m.pushed[ref]})
 	must(t, err)
 	refused.Store(0)
 	until(t, "hq-b has tried again", func() bool { return refused.Load() >= 3 })
-	m.a.hasNoConflicts()
-	g.refuses(nil)
-	m.settled()
-	m.a.hasNoConflicts()
+	m.a.requireNoConflicts()
+	g.refuseRequests(nil)
+	m.waitSettled()
+	m.a.requireNoConflicts()
 }
 
 func TestConflict_NamesVersions(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		m := startMasters(t, spec{own: true})
-		m.a.lead()
+		m.a.becomeRoot()
 		won, lost := image(1<<10, 1), image(1<<10, 1)
-		m.b.shows("app/web:2.4.0", m.a.push("app/web:2.4.0", won))
-		m.b.shows("app/web:2.5.0", m.a.push("app/web:2.5.0", lost))
+		m.b.waitServes("app/web:2.4.0", m.a.push("app/web:2.4.0", won))
+		m.b.waitServes("app/web:2.5.0", m.a.push("app/web:2.5.0", lost))
 		m.b.kill()
-		m.gd.shows("app/web:live", m.a.push("app/web:live", won))
+		m.gd.waitServes("app/web:live", m.a.push("app/web:live", won))
 		loser := m.b.push("app/web:live", lost)
 		m.b.start()
-		eventually(t, "the conflict is listed", func() error { return m.a.lists(loser) })
+		eventually(t, "the conflict is listed", func() error { return m.a.checkConflictLoser(loser) })
 		r, err := m.a.admin.Conflicts(t.Context(), &adminv1.ConflictsRequest{})
 		must(t, err)
 		if c := r.GetConflicts()[0]; c.GetWinner().GetVersion() != "2.4.0" || c.GetLoser().GetVersion() != "2.5.0" {
@@ -238,7 +238,7 @@ func TestConflict_NamesVersions(t *testing.T) {
 func TestChangeIsSeenByItsProposer(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		m := startMasters(t, spec{fake: true})
-		m.a.lead()
+		m.a.becomeRoot()
 		m.a.linkTo(m.b).Shape(0, 10*time.Millisecond)
 		freeze := &catalogv1.Freeze{Group: "hq", Until: timestamppb.New(time.Now().Add(time.Hour))}
 		must(t, m.b.agent.member.Change(t.Context(), "test",
@@ -258,39 +258,39 @@ func testTwoMastersRepairThemselves(t *testing.T) {
 	other := map[*site]*site{m.a: m.b, m.b: m.a}
 	m.push(m.a, "app/web:latest")
 	m.push(m.b, "app/api:latest")
-	m.settled()
+	m.waitSettled()
 	for _, down := range []*site{m.a, m.b} {
 		down.killRegistry()
 		down.kill()
 		m.push(other[down], "app/web:latest")
 		m.push(other[down], "app/web:without-"+down.name)
-		m.equal(other[down], m.gd)
+		m.waitServeAll(other[down], m.gd)
 		down.startRegistry(true)
 		down.start()
-		m.settled()
+		m.waitSettled()
 	}
-	m.a.hasNoConflicts()
+	m.a.requireNoConflicts()
 
 	for i, root := range []*site{m.a, m.b} {
 		cut, link := other[root], m.a.linkTo(m.b)
-		root.lead()
+		root.becomeRoot()
 		link.Silence() // the witness still reaches both
 		atBoth := "app/web:at-both-under-" + root.name
 		lost := cut.push(atBoth, image(1<<10, 1))
 		cut.push("app/api:latest", image(1<<10, 1))
 		m.push(root, atBoth)
 		m.push(root, "app/web:latest")
-		m.equal(root, m.gd)
+		m.waitServeAll(root, m.gd)
 		time.Sleep(3 * time.Second) // so that the times of the pushes decide
 		m.push(cut, "app/web:latest")
 		m.push(cut, "app/web:only-at-"+cut.name)
 		m.push(root, "app/api:latest")
 		time.Sleep(time.Second)
-		must(t, root.gone("app/web:only-at-"+cut.name))
+		must(t, root.checkGone("app/web:only-at-"+cut.name))
 		link.Heal()
-		m.settled()
+		m.waitSettled()
 		// Only of two pushes at about the same time is it unknown which was later.
-		eventually(t, "the push that lost is listed", func() error { return m.b.lists(lost) })
+		eventually(t, "the push that lost is listed", func() error { return m.b.checkConflictLoser(lost) })
 		if got, err := m.b.admin.Conflicts(t.Context(), &adminv1.ConflictsRequest{}); len(got.GetConflicts()) != i+1 {
 			t.Errorf("conflicts: %v, %v", got, err)
 		}

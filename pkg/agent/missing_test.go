@@ -21,7 +21,7 @@ func testMissing(t *testing.T) {
 	create := func(repos ...string) { mu.Lock(); defer mu.Unlock(); made = append(made, repos...) }
 	g := newGate(t, embeddedRegistry(t))
 	g.lost = true
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		mu.Lock()
 		defer mu.Unlock()
 		return strings.HasPrefix(r.URL.Path, "/v2/") && len(r.URL.Path) > 4 && !slices.ContainsFunc(made, func(repo string) bool { return strings.HasPrefix(r.URL.Path, "/v2/"+repo+"/") })
@@ -32,7 +32,7 @@ func testMissing(t *testing.T) {
 	digests := map[string]string{}
 	for _, ref := range refs {
 		digests[ref] = hq.push(ref)
-		gd.state(ref, "failed")
+		gd.waitRefState(ref, "failed")
 	}
 	says := func(repos string) {
 		t.Helper()
@@ -57,13 +57,13 @@ func testMissing(t *testing.T) {
 	says("repositories app/a, app/b, app/c, fanout/doctor, fanout/marker")
 	create("app/a", "fanout/doctor")
 	says("repositories app/b, app/c, fanout/marker")
-	gd.shows("app/a:1", digests["app/a:1"])
+	gd.waitServes("app/a:1", digests["app/a:1"])
 	create("app/b", "fanout/marker")
 	says("repository app/c")
 	create("app/c")
 	gd.missing.Search(t.Context())
 	for _, ref := range refs {
-		gd.shows(ref, digests[ref])
+		gd.waitServes(ref, digests[ref])
 	}
 	if c := gd.doctor.CheckMissing(t.Context()); len(c) > 0 {
 		t.Errorf("no repository is missing, but doctor reports %+v", c)

@@ -33,13 +33,13 @@ func testOtherKinds(t *testing.T) {
 		return err
 	}
 	where := func(ref string) error {
-		return s.Where(&adminv1.WhereRequest{Ref: ref}, &sent[adminv1.WhereResponse]{ctx: t.Context()})
+		return s.Where(&adminv1.WhereRequest{Ref: ref}, &recordingStream[adminv1.WhereResponse]{ctx: t.Context()})
 	}
 	tree := func(group string) error {
-		return s.Tree(&adminv1.TreeRequest{Group: group}, &sent[adminv1.TreeResponse]{ctx: t.Context()})
+		return s.Tree(&adminv1.TreeRequest{Group: group}, &recordingStream[adminv1.TreeResponse]{ctx: t.Context()})
 	}
 	verify := func(site string) error {
-		return s.Verify(&adminv1.VerifyRequest{Site: site}, &sent[adminv1.VerifyResponse]{ctx: t.Context()})
+		return s.Verify(&adminv1.VerifyRequest{Site: site}, &recordingStream[adminv1.VerifyResponse]{ctx: t.Context()})
 	}
 	for _, c := range []struct {
 		name string

@@ -72,7 +72,7 @@ func TestAnnouncedBeforeItIsShown(t *testing.T) { inWorld(t, testAnnouncedBefore
 
 func testAnnouncedBeforeItIsShown(t *testing.T) {
 	reg := newLagging(t, embeddedRegistry(t))
-	c := newCounting(t, reg.url)
+	c := newCountingRegistry(t, reg.url)
 	a := startHeadquarters(t, c)
 	<-a.Checks.FirstSweep()
 	shows := func(repo, digest string) {
@@ -86,7 +86,7 @@ func testAnnouncedBeforeItIsShown(t *testing.T) {
 		return c.put(t, repo, tag, fmt.Sprintf(`"manifests":[],"annotations":{"n":"%d"}`, n))
 	}
 	moved := put("app/moved", "1", 1)
-	announce(t, a, registry.ActionPush, "app/moved", "1", moved)
+	sendNotification(t, a, registry.ActionPush, "app/moved", "1", moved)
 	shows("app/moved", moved)
 	const reads = 3 // the worker's and two checks
 	pushed := map[string]string{}
@@ -98,7 +98,7 @@ func testAnnouncedBeforeItIsShown(t *testing.T) {
 	} {
 		reg.lags(repo, "1", old)
 		pushed[repo] = put(repo, "1", 2)
-		announce(t, a, registry.ActionPush, repo, "1", pushed[repo])
+		sendNotification(t, a, registry.ActionPush, repo, "1", pushed[repo])
 	}
 	for repo, digest := range pushed {
 		shows(repo, digest)
@@ -108,7 +108,7 @@ func testAnnouncedBeforeItIsShown(t *testing.T) {
 	rec, _ := a.Node.Catalog().Get(deleted)
 	reg.lags(deleted.Repository, deleted.Tag, lag{reads, catalog.TagDigest(rec), 0})
 	must(t, a.Registry.DeleteTag(t.Context(), deleted.Repository, deleted.Tag))
-	announce(t, a, registry.ActionDelete, deleted.Repository, deleted.Tag, "")
+	sendNotification(t, a, registry.ActionDelete, deleted.Repository, deleted.Tag, "")
 	until(t, "the deletion is noticed", func() bool {
 		rec, _ := a.Node.Catalog().Get(deleted)
 		return catalog.Expired(rec)
@@ -130,19 +130,19 @@ func testAnnouncedBeforeItIsShown(t *testing.T) {
 	var descriptor struct{ Digest string }
 	must(t, json.Unmarshal([]byte(c.sign(t, repo, subjectOf(repo), 1)), &descriptor))
 	reg.lags(repo, descriptor.Digest, lag{reads, "", http.StatusNotFound})
-	announce(t, a, registry.ActionPush, repo, "", descriptor.Digest)
+	sendNotification(t, a, registry.ActionPush, repo, "", descriptor.Digest)
 	referrers(repo, 1)
 	// One of which only the fallback tag is announced. The agent writes that of the repository above itself.
 	repo = "app/moved/signed"
 	pushed[repo] = put(repo, "1", 3)
-	announce(t, a, registry.ActionPush, repo, "1", pushed[repo])
+	sendNotification(t, a, registry.ActionPush, repo, "1", pushed[repo])
 	shows(repo, pushed[repo])
 	subject := subjectOf(repo)
 	fallback, entry := registry.FallbackTag(subject), c.sign(t, repo, subject, 1)
 	before := c.put(t, repo, fallback, `"manifests":[`+entry+`]`)
 	after := `"manifests":[` + entry + `,` + c.sign(t, repo, subject, 2) + `]`
 	reg.lags(repo, fallback, lag{reads, before, 0})
-	announce(t, a, registry.ActionPush, repo, fallback, c.put(t, repo, fallback, after))
+	sendNotification(t, a, registry.ActionPush, repo, fallback, c.put(t, repo, fallback, after))
 	referrers(repo, 2)
 }
 
@@ -155,14 +155,14 @@ func TestAnnouncedOverWhatWasThereBefore(t *testing.T) {
 func testAnnouncedOverWhatWasThereBefore(t *testing.T) {
 	direct := embeddedRegistry(t)
 	reg := newLagging(t, direct)
-	c := &counting{direct: direct}
+	c := &countingRegistry{direct: direct}
 	ref := catalog.Ref{Repository: "app", Tag: "1"}
 	before := c.put(t, ref.Repository, ref.Tag, `"manifests":[]`)
 	a := runTree(t, map[string]*gate{"hq": {url: reg.url}}, "hq")["hq"]
 	<-a.Checks.FirstSweep()
 	reg.lags(ref.Repository, ref.Tag, lag{4, before, 0})
 	pushed := c.put(t, ref.Repository, ref.Tag, `"manifests":[],"annotations":{"n":"2"}`)
-	announce(t, a.Agent, registry.ActionPush, ref.Repository, ref.Tag, pushed)
+	sendNotification(t, a.Agent, registry.ActionPush, ref.Repository, ref.Tag, pushed)
 	eventually(t, "the push is published", func() error {
 		switch rec, _ := a.Node.Catalog().Get(ref); {
 		case rec == nil:
@@ -180,7 +180,7 @@ func TestAnnouncedAndAskedFor(t *testing.T) { inWorld(t, testAnnouncedAndAskedFo
 
 func testAnnouncedAndAskedFor(t *testing.T) {
 	reg := newLagging(t, embeddedRegistry(t))
-	c := newCounting(t, reg.url)
+	c := newCountingRegistry(t, reg.url)
 	a := startHeadquarters(t, c)
 	<-a.Checks.FirstSweep()
 	s := a.admin
@@ -204,7 +204,7 @@ func testAnnouncedAndAskedFor(t *testing.T) {
 		}
 		reg.lags(ref.Repository, ref.Tag, lag{4, before, 0})
 		pushed := c.put(t, ref.Repository, ref.Tag, `"manifests":[],"annotations":{"n":"2"}`)
-		announce(t, a, registry.ActionPush, ref.Repository, ref.Tag, pushed)
+		sendNotification(t, a, registry.ActionPush, ref.Repository, ref.Tag, pushed)
 		if got, err := ask(ref); got != pushed || err != nil {
 			t.Errorf("%s of an announced push: %s, %v; want %s", what, got, err, pushed)
 		}
@@ -216,10 +216,10 @@ func testAnnouncedAndAskedFor(t *testing.T) {
 func TestAnnouncedLate(t *testing.T) { inWorld(t, testAnnouncedLate) }
 
 func testAnnouncedLate(t *testing.T) {
-	c := newCounting(t, embeddedRegistry(t))
-	m := newMaster(t, c.direct, "").start().ready()
-	k, ref := queue.Key{Repository: "app/web", Tag: "late"}, at("app/web:late")
-	content := indexOf(note("late"))
+	c := newCountingRegistry(t, embeddedRegistry(t))
+	m := newMaster(t, c.direct, "").start().waitReady()
+	k, ref := queue.Key{Repository: "app/web", Tag: "late"}, refOf("app/web:late")
+	content := indexOf(annotatedIndex("late"))
 	now := time.Now()
 	m.publisher.Announced.Note(k, publish.Announcement{Digest: registry.DigestOf([]byte(content)), At: now,
 		Checks: publish.MaxChecks - 1})
@@ -234,8 +234,8 @@ func testAnnouncedLate(t *testing.T) {
 			t.Fatalf("it is reported as %v", p)
 		}
 	}
-	c.put(t, ref.Repository, ref.Tag, note("late"))
+	c.put(t, ref.Repository, ref.Tag, annotatedIndex("late"))
 	m.publisher.CheckChange(t.Context(), k)
-	m.publishes(ref.String())
+	m.waitPublished(ref.String())
 	until(t, "it is no longer reported", func() bool { return m.refs.Unpublished(ref) == nil })
 }

@@ -48,10 +48,10 @@ func testNotificationsRestart(t *testing.T, archived bool) {
 		}
 	}))
 	direct := embeddedRegistry(t)
-	newCounting(t, direct).put(t, "app/web", "1", note("web"))
+	newCountingRegistry(t, direct).put(t, "app/web", "1", annotatedIndex("web"))
 	m := newMaster(t, direct, "")
 	m.cfg.Notify = []config.Notify{{URL: hook}}
-	m.start().ready()
+	m.start().waitReady()
 	hq := m.site.inside()
 	digest := "sha256:" + strings.Repeat("a", 64)
 	start := func(id string) {
@@ -60,7 +60,7 @@ func testNotificationsRestart(t *testing.T, archived bool) {
 		r := &catalogv1.Rollout{Id: id, Items: []*catalogv1.RolloutItem{it}, Plan: &catalogv1.Plan{Waves: []*catalogv1.Wave{{Name: "w", Groups: []string{"hq"},
 			MaxConcurrent: 1, OnFailure: catalog.OnFailurePause, OnOffline: catalog.OnOfflineWait,
 			Before: []*catalogv1.Gate{{Kind: &catalogv1.Gate_Approval{Approval: &catalogv1.Approval{}}}}}}}}
-		hq.must(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: r}}})
+		hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: r}}})
 		hq.steer(id, catalog.SteerAbort)
 	}
 	eventually(t, "headquarters has the newest feature level", func() error {
@@ -82,7 +82,7 @@ func testNotificationsRestart(t *testing.T, archived bool) {
 	if archived {
 		packed, err := catalog.Archive(r)
 		must(t, err)
-		hq.must(&catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: packed}}})
+		hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: packed}}})
 	}
 	m.stop()
 	mu.Lock()

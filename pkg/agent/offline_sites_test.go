@@ -24,26 +24,26 @@ func testKilledAgentsCatchUp(t *testing.T) {
 	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "hq-b", group: "hq"}, spec{name: "hq-c", group: "hq"},
 		spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"})
 	origin, pushed := all["hq-a"], map[string]string{}
-	origin.lead()
+	origin.becomeRoot()
 	origin.linkTo(all["hq-b"]).Shape(4*world.Mbit, time.Millisecond)
 	origin.linkTo(all["hq-c"]).Shape(world.Mbit, time.Millisecond)
 	all["gd-a"].kill()
 	for _, ref := range []string{"app/web:1", "app/web:2"} {
 		pushed[ref] = origin.push(ref, image(128<<10, 2))
-		_, err := origin.publishes(&adminv1.PublishRequest{Ref: ref})
+		_, err := origin.publish(&adminv1.PublishRequest{Ref: ref})
 		must(t, err)
 	}
 	origin.kill()
 	pushed["app/web:3"] = all["hq-b"].push("app/web:3", image(1<<10, 1))
 	all["gd-a"].start()
 	for ref, digest := range pushed {
-		all["sz-a"].shows(ref, digest)
-		all["hq-c"].shows(ref, digest)
+		all["sz-a"].waitServes(ref, digest)
+		all["hq-c"].waitServes(ref, digest)
 	}
 	origin.start()
 	for ref, digest := range pushed {
-		origin.shows(ref, digest)
-		origin.quiet(ref, digest)
+		origin.waitServes(ref, digest)
+		origin.waitDeliveredEverywhere(ref, digest)
 	}
 }
 
@@ -60,7 +60,7 @@ func testHealth(t *testing.T) {
 		t.Helper()
 		eventually(t, page, func() error {
 			body, err := a.get(page)
-			if ok != (err == nil) || !ok && says(err.Error(), "503") != nil {
+			if ok != (err == nil) || !ok && checkContains(err.Error(), "503") != nil {
 				return fmt.Errorf("%s, %v", body, err)
 			}
 			for service, want := range map[string]healthv1.HealthCheckResponse_ServingStatus{"": ready, "live": serving} {
@@ -68,7 +68,7 @@ func testHealth(t *testing.T) {
 					return fmt.Errorf("gRPC says %s of %q: %v", got, service, err)
 				}
 			}
-			return says(body, words...)
+			return checkContains(body, words...)
 		})
 	}
 	answers("/readyz?verbose", true, serving, `"raft":"ok"`, `"catalog":"ok"`, `"registry":"ok"`, `"sweep":"ok"`)
@@ -84,10 +84,10 @@ func testHealth(t *testing.T) {
 func startProvinceOfThree(t *testing.T) map[string]*site {
 	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"},
 		spec{name: "gd-w", group: "hq/gd", extra: witness}, spec{name: "sz-a", group: "hq/gd/sz"})
-	all["gd-a"].lead()
+	all["gd-a"].becomeRoot()
 	hq := all["hq-a"]
-	hq.treeSays("sz-a", "synced")
-	hq.quiet("app/web:1", hq.push("app/web:1", image(1<<10, 1)))
+	hq.waitSiteState("sz-a", "synced")
+	hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", image(1<<10, 1)))
 	return all
 }
 
@@ -124,8 +124,8 @@ func testMemberAway(t *testing.T) {
 	if g.GetState() != "unreachable" || !g.GetAnswers() || time.Since(g.GetLastContact().AsTime()) > 10*time.Second {
 		t.Errorf("the group answers: %v", g)
 	}
-	must(t, says(view.TreeOf(tree).Text(view.Style{}), "root gd-a answers"))
-	all["gd-a"].shows("app/web:2", hq.push("app/web:2", image(1<<10, 1)))
+	must(t, checkContains(view.TreeOf(tree).Text(view.Style{}), "root gd-a answers"))
+	all["gd-a"].waitServes("app/web:2", hq.push("app/web:2", image(1<<10, 1)))
 	watch("unreachable", 1)
 	away.start()
 	watch("synced", 0)
@@ -156,7 +156,7 @@ func testRootAway(t *testing.T) {
 		}
 		return nil
 	})
-	hq.quiet(ref, hq.digestOf(ref))
+	hq.waitDeliveredEverywhere(ref, hq.digestOf(ref))
 	if w := why(all["gd-b"], "sz-a"); w.GetState() != "unknown" ||
 		!strings.HasPrefix(w.GetAnswer(), "it is not known whether "+ref+" is at sz-a: ") {
 		t.Errorf("the new root says: %v", w)
@@ -173,17 +173,17 @@ func testSharedStorageTakeover(t *testing.T) {
 	hq, one, other := all["hq-a"], all["gd-a"], all["gd-b"]
 	hq.world.Link("hq", "hq/gd").Shape(8*world.Mbit, time.Millisecond)
 	digest := hq.push("app/web:1", image(2*mib, 1))
-	until(t, "one of them has begun", func() bool { return received(one, other) >= mib/2 })
-	if received(one) == 0 {
+	until(t, "one of them has begun", func() bool { return receivedBytes(one, other) >= mib/2 })
+	if receivedBytes(one) == 0 {
 		one, other = other, one
 	}
-	if n := received(other); n > 0 {
+	if n := receivedBytes(other); n > 0 {
 		t.Errorf("%s has taken %v bytes, too", other.name, n)
 	}
 	one.kill()
-	other.shows("app/web:1", digest)
+	other.waitServes("app/web:1", digest)
 	one.start()
-	if hq.quiet("app/web:1", digest); received(one) > 0 {
-		t.Errorf("%s took %v bytes of what was there when it came back", one.name, received(one))
+	if hq.waitDeliveredEverywhere("app/web:1", digest); receivedBytes(one) > 0 {
+		t.Errorf("%s took %v bytes of what was there when it came back", one.name, receivedBytes(one))
 	}
 }

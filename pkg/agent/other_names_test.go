@@ -18,7 +18,7 @@ import (
 func TestOtherNamesAtASite(t *testing.T) { inWorld(t, testOtherNamesAtASite) }
 
 func testOtherNamesAtASite(t *testing.T) {
-	all := lay(t, spec{name: "hq-a", group: "hq"}, spec{name: "sz-a", group: "hq/gd/sz"},
+	all := prepareSites(t, spec{name: "hq-a", group: "hq"}, spec{name: "sz-a", group: "hq/gd/sz"},
 		spec{name: "gd-a", group: "hq/gd", own: true, extra: "sweep: {interval: 2s}\n"})
 	hq, gd, sz := all["hq-a"], all["gd-a"], all["sz-a"]
 	direct := "http://" + gd.addr(5000)
@@ -27,14 +27,14 @@ func testOtherNamesAtASite(t *testing.T) {
 		g.url+`", names: [{match: "fanout/**", as: "mirror/fanout/**"}, {match: "library/**", as: "mirror/**"}]`, 1)
 	for _, s := range []*site{hq, gd, sz} {
 		s.start()
-		s.ready()
+		s.waitReady()
 	}
 	const ref, renamed = "library/team/app:1", "mirror/team/app:1"
 	app := hq.push(ref, image(1<<10, 2))
-	gd.shows(renamed, app)
-	sz.shows(ref, app)
+	gd.waitServes(renamed, app)
+	sz.waitServes(ref, app)
 	for name := range all {
-		hq.where(ref, name, func(w view.Site) error {
+		hq.waitRefStatus(ref, name, func(w view.Site) error {
 			if (name == "gd-a") != (w.RegistryRef == renamed) {
 				return errors.New("it has another name in the registry")
 			}
@@ -46,19 +46,19 @@ func testOtherNamesAtASite(t *testing.T) {
 	}
 
 	other := hq.push(renamed, image(1<<10, 1))
-	sz.shows(renamed, other)
-	hq.where(renamed, "gd-a", inState("failed", "library/team/app"))
-	gd.shows(renamed, app)
+	sz.waitServes(renamed, other)
+	hq.waitRefStatus(renamed, "gd-a", inState("failed", "library/team/app"))
+	gd.waitServes(renamed, app)
 	hq.unpublish(ref)
-	gd.shows(renamed, other)
+	gd.waitServes(renamed, other)
 
 	web := hq.push("library/web:1", image(1<<10, 2))
-	gd.shows("mirror/web:1", web)
-	g.wrote()
+	gd.waitServes("mirror/web:1", web)
+	g.takeWrites()
 	gd.restartWith(`as: "mirror/**"`, `as: "mirror/library/**"`)
-	gd.shows("mirror/library/web:1", web)
-	gd.shows("mirror/web:1", web)
-	for _, w := range g.wrote() {
+	gd.waitServes("mirror/library/web:1", web)
+	gd.waitServes("mirror/web:1", web)
+	for _, w := range g.takeWrites() {
 		if strings.Contains(w, "/library/web/blobs/") && !strings.HasPrefix(w, "POST") {
 			t.Errorf("a blob was sent again: %s", w)
 		}

@@ -25,7 +25,7 @@ func testNewLeaders(t *testing.T, off []string) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "hq-b", group: "hq"}, spec{name: "hq-c", group: "hq"},
 		spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"}, spec{name: "gd-c", group: "hq/gd"},
 		spec{name: "sz-a", group: "hq/gd/sz"}, spec{name: "zh-a", group: "hq/gd/zh"})
-	stepByStep(sites["hq-a"].lead, sites["gd-a"].lead)
+	stepByStep(sites["hq-a"].becomeRoot, sites["gd-a"].becomeRoot)
 	for _, name := range off {
 		sites[name].host.PowerOff()
 		sites[name].kill()
@@ -70,18 +70,18 @@ func TestOutage_CityHasTheFixOfItsProvince(t *testing.T) {
 		hq := sites["hq-a"]
 		sites["sz-a"].faulty.Stop()
 		hq.push("app/web:1", image(1<<10, 1))
-		hq.where("app/web:1", "sz-a", inState("failed"))
+		hq.waitRefStatus("app/web:1", "sz-a", inState("failed"))
 		stepByStep(sites["gd-a"].kill)
 
 		const fix = "start the agent of gd-a"
-		hq.describes("sz-a", "Fix: "+fix, "because hq/gd is down")
-		hq.describes("hq/gd/sz", fix, "because hq/gd is down")
-		hq.where("app/web:1", "sz-a", func(s view.Site) error { return says(s.Mend, fix) })
-		hq.whySays("app/web:1", "sz-a", "start the agents of hq/gd,")
+		hq.waitDescription("sz-a", "Fix: "+fix, "because hq/gd is down")
+		hq.waitDescription("hq/gd/sz", fix, "because hq/gd is down")
+		hq.waitRefStatus("app/web:1", "sz-a", func(s view.Site) error { return checkContains(s.Mend, fix) })
+		hq.requireWhy("app/web:1", "sz-a", "start the agents of hq/gd,")
 		hq.push("app/web:2", image(1<<10, 1))
-		hq.where("app/web:2", "hq-a", inState("delivered"))
-		hq.whySays("app/web:2", "sz-a", "start the agents of hq/gd,")
-		must(t, says(hq.status("hq/gd/sz").Problems[0].Fix, fix))
+		hq.waitRefStatus("app/web:2", "hq-a", inState("delivered"))
+		hq.requireWhy("app/web:2", "sz-a", "start the agents of hq/gd,")
+		must(t, checkContains(hq.status("hq/gd/sz").Problems[0].Fix, fix))
 	})
 }
 
@@ -90,9 +90,9 @@ func TestOutage_StatusWhileTheLeaderLosesPower(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "hq-b", group: "hq"}, spec{name: "hq-c", group: "hq"})
 		leader, member := sites["hq-a"], sites["hq-b"]
-		leader.lead()
+		leader.becomeRoot()
 		for name := range sites {
-			member.treeSays(name, "synced")
+			member.waitSiteState(name, "synced")
 		}
 		leader.host.PowerOff()
 		leader.kill()

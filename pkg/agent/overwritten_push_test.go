@@ -23,7 +23,7 @@ func overwrite(t *testing.T) (m *masters, delivered registrytest.Image, push reg
 	m.b.startRegistry(false)
 	putting, pushed := make(chan struct{}), make(chan struct{})
 	once := sync.OnceFunc(func() { close(putting) })
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		if putsTag(r) {
 			once()
 			<-pushed
@@ -37,7 +37,7 @@ func overwrite(t *testing.T) (m *masters, delivered registrytest.Image, push reg
 	digest := m.b.push(overwrittenRef, image(1<<10, 1))
 	push = registry.Event{Action: registry.ActionPush, Repository: "app/web", Tag: "1", Digest: digest, Time: time.Now(), Actor: "ci"}
 	close(pushed)
-	m.equal(m.b)
+	m.waitServeAll(m.b)
 	return m, delivered, push
 }
 
@@ -47,30 +47,30 @@ func TestOverwrittenPush_LaterRevision(t *testing.T) {
 	t.Parallel()
 	subtestInWorld(t, "a signature does not replace it", func(t *testing.T) {
 		m, delivered, push := overwrite(t)
-		m.b.hasReferrers("app/web", delivered.Manifest, m.a.sign("app/web", delivered.Manifest, "signed"))
-		m.settled()
+		m.b.waitReferrers("app/web", delivered.Manifest, m.a.sign("app/web", delivered.Manifest, "signed"))
+		m.waitSettled()
 		m.b.agent.handleEvent(t.Context(), push)
 		m.pushed[overwrittenRef] = push.Digest
-		m.settled()
-		m.a.hasNoConflicts()
+		m.waitSettled()
+		m.a.requireNoConflicts()
 	})
 	subtestInWorld(t, "a push at about the same time is a conflict", func(t *testing.T) {
 		m, _, push := overwrite(t)
 		m.push(m.a, overwrittenRef)
-		m.settled()
+		m.waitSettled()
 		m.b.agent.handleEvent(t.Context(), push)
-		eventually(t, "the conflict is listed", func() error { return m.a.lists(push.Digest) })
+		eventually(t, "the conflict is listed", func() error { return m.a.checkConflictLoser(push.Digest) })
 		m.a.requireProblem(cause.Conflict, view.SeverityDecision, "two pushes")
-		m.settled()
+		m.waitSettled()
 	})
 	subtestInWorld(t, "a later push wins", func(t *testing.T) {
 		m, _, push := overwrite(t)
 		time.Sleep(3 * time.Second)
 		m.push(m.a, overwrittenRef)
-		m.settled()
+		m.waitSettled()
 		m.b.agent.handleEvent(t.Context(), push)
 		time.Sleep(10 * time.Second)
-		m.settled()
-		m.a.hasNoConflicts()
+		m.waitSettled()
+		m.a.requireNoConflicts()
 	})
 }

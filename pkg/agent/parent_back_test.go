@@ -16,12 +16,12 @@ func testParentThatIsBackIsAskedAtOnce(t *testing.T) {
 	const ref = "app/web:1"
 	direct := embeddedRegistry(t)
 	g := newGate(t, direct)
-	hq, m := newMaster(t, g.url, "").start().ready(), newMaster(t, embeddedRegistry(t), "")
+	hq, m := newMaster(t, g.url, "").start().waitReady(), newMaster(t, embeddedRegistry(t), "")
 	m.cfg.Site, m.cfg.Group, m.cfg.Fabric.Parents = "gd-a", "hq/gd", []string{hq.cfg.Fabric.Listen}
 	m.cfg.Raft.Members, m.cfg.Sweep.Interval = map[string]string{"gd-a": m.cfg.Raft.Listen}, time.Hour
-	gd := m.start().ready().site.inside()
+	gd := m.start().waitReady().site.inside()
 
-	g.refuses(func(r *http.Request) bool { // the parent goes away while it sends the layers
+	g.refuseRequests(func(r *http.Request) bool { // the parent goes away while it sends the layers
 		sends := r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, "/v2/app/web/blobs/")
 		if sends {
 			<-r.Context().Done()
@@ -29,19 +29,19 @@ func testParentThatIsBackIsAskedAtOnce(t *testing.T) {
 		return sends
 	})
 	digest := (&live{Agent: hq.Agent, t: t, reg: strings.TrimPrefix(direct, "http://")}).push(ref)
-	until(t, "the delivery has begun", func() bool { return gd.refs.Pending(at(ref)) != nil })
+	until(t, "the delivery has begun", func() bool { return gd.refs.Pending(refOf(ref)) != nil })
 	hq.stop()
-	g.refuses(nil)
+	g.refuseRequests(nil)
 	var next time.Time
 	eventually(t, "the next attempt is some seconds away", func() error {
-		p := gd.refs.Pending(at(ref))
+		p := gd.refs.Pending(refOf(ref))
 		if next = p.GetNextAttempt().AsTime(); p.GetAttempts() < 6 || time.Until(next) < 5*time.Second {
 			return fmt.Errorf("it reports %v", p)
 		}
 		return nil
 	})
 	hq.start()
-	gd.shows(ref, digest)
+	gd.waitServes(ref, digest)
 	if late := time.Since(next); late >= 0 {
 		t.Errorf("it was delivered %s after its next attempt was due", late)
 	}

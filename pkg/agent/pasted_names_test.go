@@ -119,7 +119,7 @@ func testPastedNames(t *testing.T) {
 			t.Errorf("%s: %s: got %q, want %q", c.name, c.text, got, c.want)
 		}
 	}
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	staged := hq.push("prod/app:7")
 	eventually(t, "the digest of a push that waits can be promoted", func() error {
 		r, err := client.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/app@" + staged}, As: "live", DryRun: true})

@@ -29,59 +29,59 @@ func TestPins_Life(t *testing.T) {
 		bare := b.pushByDigest("ops/operand", image(100_000, 1))
 		ref, tag := "ops/operand@"+bare, pinTag("ops/operand", bare)
 		_, err := a.get("/api/v1/where?ref=" + ref)
-		must(t, says(err.Error(), "is not pinned", "fanoutctl publish "+ref))
-		_, err = a.publishes(&adminv1.PublishRequest{Ref: "ops/other@" + bare})
-		isCode(t, "an unknown digest", err, codes.NotFound)
+		must(t, checkContains(err.Error(), "is not pinned", "fanoutctl publish "+ref))
+		_, err = a.publish(&adminv1.PublishRequest{Ref: "ops/other@" + bare})
+		requireCode(t, "an unknown digest", err, codes.NotFound)
 
 		p.kill() // it is away, and the image is in the registry of another member
-		_, err = a.publishes(&adminv1.PublishRequest{Ref: ref})
+		_, err = a.publish(&adminv1.PublishRequest{Ref: ref})
 		must(t, err)
 		p.start()
-		a.quiet(ref, bare)
+		a.waitDeliveredEverywhere(ref, bare)
 		time.Sleep(time.Second)
-		before := received(a, q)
+		before := receivedBytes(a, q)
 		a.deleteTag(tag)
 		q.deleteTag(tag)
-		a.shows(tag, bare)
-		q.shows(tag, bare)
-		if got := received(a, q) - before; got > 0 {
+		a.waitServes(tag, bare)
+		q.waitServes(tag, bare)
+		if got := receivedBytes(a, q) - before; got > 0 {
 			t.Errorf("the repairs took %v bytes", got)
 		}
 
 		part := image(100, 1)
 		a.pushByDigest("team/app", part)
 		index := a.pushIndex("team/app", "1", part.Manifest)
-		a.quiet("team/app:1", index)
+		a.waitDeliveredEverywhere("team/app:1", index)
 		newer := a.push("team/app:1", image(100, 1))
 		a.push(pinTag("team/app", newer), image(100, 1)) // nobody publishes such a tag
-		a.quiet("team/app:1", newer)
+		a.waitDeliveredEverywhere("team/app:1", newer)
 		running, foreign := "p.example:5000/mirror/app@"+part.Manifest.Digest, image(100, 1).Manifest.Digest
 		b.pinIDs(10*time.Minute, map[string]string{running: "pinned", "hq.example/" + ref: "unchanged", bare: "skipped",
 			"registry.k8s.io/pause@" + foreign: "skipped", "docker.io/team/app@" + foreign: "skipped", "team/app:1": "failed",
 			strings.TrimPrefix(bare, "sha256:"): "skipped"})
-		a.quiet("team/app@"+index, index)
+		a.waitDeliveredEverywhere("team/app@"+index, index)
 		time.Sleep(time.Minute)
 		a.pinIDs(10*time.Minute, map[string]string{running: "unchanged"})
 		a.pinIDs(time.Second, map[string]string{running: "unchanged"})
 		a.pinIDs(15*time.Minute, map[string]string{running: "extended"})
 		time.Sleep(15 * time.Minute)
-		a.hasPins(bare, index)
+		a.requirePins(bare, index)
 		time.Sleep(4 * time.Minute)
-		a.hasPins(bare)
-		must(t, q.gone(pinTag("team/app", index)))
+		a.requirePins(bare)
+		must(t, q.checkGone(pinTag("team/app", index)))
 
 		// A second unpublish of a digest does not delete the tag that has it.
 		a.pinIDs(0, map[string]string{"team/app@" + newer: "pinned"})
-		a.shows(pinTag("team/app", newer), newer)
+		a.waitServes(pinTag("team/app", newer), newer)
 		for range 2 {
 			_, err = a.admin.Unpublish(t.Context(), &adminv1.UnpublishRequest{Ref: "team/app@" + newer})
 			must(t, err)
 		}
-		a.quiet("team/app:1", newer)
-		a.hasPins(bare)
+		a.waitDeliveredEverywhere("team/app:1", newer)
+		a.requirePins(bare)
 
 		official := a.push("library/nginx:1", image(100, 1))
-		a.quiet("library/nginx:1", official)
+		a.waitDeliveredEverywhere("library/nginx:1", official)
 		a.pinIDs(time.Minute, map[string]string{"nginx@" + official: "pinned", "quay.io/nginx@" + foreign: "skipped"})
 	})
 }
@@ -90,12 +90,12 @@ func TestPins_Staged(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "p", group: "hq/p"}, spec{name: "q", group: "hq/q"})
 		hq, p, q := sites["hq"], sites["p"], sites["q"]
-		hq.stage()
+		hq.setStagedPolicy()
 		const all = `{name: all, groups: ["**"]}`
 		promote := func(wave string) (string, startedRollout) {
 			digest := hq.push("prod/web:live", image(100, 1))
 			r := hq.promote("prod/web:live@"+digest, "", wave)
-			r.in("succeeded", 1)
+			r.waitPhase("succeeded", 1)
 			return digest, r
 		}
 		pinnedAt := func(digest, outcome string, want ...*site) {
@@ -103,7 +103,7 @@ func TestPins_Staged(t *testing.T) {
 			hq.pinIDs(0, map[string]string{"prod/web@" + digest: outcome})
 			time.Sleep(10 * time.Second)
 			for _, s := range []*site{p, q} {
-				if has := s.gone(pinTag("prod/web", digest)) != nil; has != slices.Contains(want, s) {
+				if has := s.checkGone(pinTag("prod/web", digest)) != nil; has != slices.Contains(want, s) {
 					t.Errorf("%s has the pin: %v", s.name, has)
 				}
 			}
@@ -112,19 +112,19 @@ func TestPins_Staged(t *testing.T) {
 		promote(all)
 		bad, r := promote(all)
 		r.steer("rollback")
-		eventually(t, "the rollback", func() error { return says(r.document().Phase, catalog.RolloutRolledBack) })
+		eventually(t, "the rollback", func() error { return checkContains(r.document().Phase, catalog.RolloutRolledBack) })
 		pinnedAt(bad, "pinned")
 		pinnedAt(old, "pinned", p, q)
 
 		canary := hq.push("prod/web:live", image(100, 1))
 		pinnedAt(canary, "pinned")
-		hq.promote("prod/web:live@"+canary, "", `{name: one, groups: [hq/p]}`).in("succeeded", 1)
+		hq.promote("prod/web:live@"+canary, "", `{name: one, groups: [hq/p]}`).waitPhase("succeeded", 1)
 		pinnedAt(canary, "extended", p)
 		pinnedAt(canary, "unchanged", p)
 
 		bare := hq.pushByDigest("prod/web", image(100, 1))
 		pinnedAt(bare, "pinned")
-		hq.promote("prod/web@"+bare, "", all).in("succeeded", 1)
+		hq.promote("prod/web@"+bare, "", all).waitPhase("succeeded", 1)
 		pinnedAt(bare, "unchanged", p, q)
 		_, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:live"},
 			As: catalog.PinRef("prod/web", old).Tag})
@@ -139,14 +139,14 @@ func TestPins_FromBelow(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq", own: true}, spec{name: "p", group: "hq/p", own: true})
 		hq, p := sites["hq"], sites["p"]
 		old := hq.push("team/app:1", image(1000, 2))
-		hq.quiet("team/app:1", old)
-		hq.quiet("team/app:1", hq.push("team/app:1", image(1000, 1)))
+		hq.waitDeliveredEverywhere("team/app:1", old)
+		hq.waitDeliveredEverywhere("team/app:1", hq.push("team/app:1", image(1000, 1)))
 		hq.killRegistry()
 		must(t, os.RemoveAll(filepath.Join(hq.dir, "registry")))
 		hq.startRegistry(true)
 		hq.pinIDs(0, map[string]string{"team/app@" + old: "pinned"})
-		hq.shows(pinTag("team/app", old), old)
-		p.shows(pinTag("team/app", old), old)
+		hq.waitServes(pinTag("team/app", old), old)
+		p.waitServes(pinTag("team/app", old), old)
 	})
 }
 
@@ -170,11 +170,11 @@ func TestPins_Pushes(t *testing.T) {
 				hq.push("ops/a:1", tagged)
 				index := hq.pushIndex("ops/a", "", part.Manifest)
 				time.Sleep(20 * time.Minute)
-				hq.hasPins(bare.Manifest.Digest, index)
+				hq.requirePins(bare.Manifest.Digest, index)
 
 				late := hq.pushIndex("ops/a", "", bare.Manifest)
 				time.Sleep(20 * time.Minute)
-				hq.hasPins(late, index)
+				hq.requirePins(late, index)
 			})
 		})
 	}
@@ -190,20 +190,20 @@ func TestPins_Expired(t *testing.T) {
 		referrer := registrytest.NewArtifact("application/x.sig", "signed", &img.Manifest)
 		digest := hq.pushByDigest("app/web", img)
 		hq.pushByDigest("app/web", referrer)
-		hq.quiet("app/web:1", hq.push("app/web:1", img))
+		hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", img))
 		signature := "app/web:" + catalog.SignatureTags(digest)[0]
 		signed := hq.push(signature, image(100, 1))
-		hq.quiet(signature, signed)
-		hq.retain("app/web:1", signature)
-		hq.record("app/web:1", "expired")
-		hq.record(signature, "expired")
+		hq.waitDeliveredEverywhere(signature, signed)
+		hq.deleteByRetention("app/web:1", signature)
+		hq.waitRecordState("app/web:1", "expired")
+		hq.waitRecordState(signature, "expired")
 		for _, d := range []string{digest, referrer.Manifest.Digest, signed} {
 			hq.faulty.RemoveManifest("app/web", d)
 		}
 		hq.pinIDs(0, map[string]string{"app/web@" + digest: "pinned"})
-		hq.quiet("app/web@"+digest, digest)
-		hq.shows(signature, signed)
-		hq.intact("app/web", referrer.Manifest.Digest)
+		hq.waitDeliveredEverywhere("app/web@"+digest, digest)
+		hq.waitServes(signature, signed)
+		hq.requireIntact("app/web", referrer.Manifest.Digest)
 
 		layer := registry.DigestOf(img.Blobs[len(img.Blobs)-1])
 		for _, s := range sites {
@@ -216,7 +216,7 @@ func TestPins_Expired(t *testing.T) {
 		if !errors.Is(err, io.EOF) {
 			t.Fatal(err)
 		}
-		hq.intact(registry.HeldRepository, digest)
+		hq.requireIntact(registry.HeldRepository, digest)
 		eventually(t, "the scrub repairs the hold", func() error {
 			_, err := p.registry.StatBlob(t.Context(), registry.HeldRepository, layer)
 			return err

@@ -25,13 +25,13 @@ func TestHotfixOvertakesBacklog(t *testing.T) {
 		link.Shape(rate, 25*time.Millisecond)
 		sites["gd-a"].linkTo(sz).Shape(rate, 25*time.Millisecond)
 		good, bad := hq.push("app/web:stable", image(1<<10, 1)), hq.push("app/web:bad", image(1<<10, 1))
-		hq.quiet("app/web:stable", good)
-		hq.quiet("app/web:bad", bad)
+		hq.waitDeliveredEverywhere("app/web:stable", good)
+		hq.waitDeliveredEverywhere("app/web:bad", bad)
 		there := func() (forward, back time.Duration) {
 			var p startedRollout
-			forward = sz.takes("app/web:stable", bad, func() { p = hq.release(false, "app/web:bad") })
-			back = sz.takes("app/web:stable", good, func() { p.steer("rollback") })
-			p.until("the end", func(r *catalogv1.Rollout) error { return says(r.GetPhase(), catalog.RolloutRolledBack) })
+			forward = sz.timeUntilServed("app/web:stable", bad, func() { p = hq.promoteToStable(false, "app/web:bad") })
+			back = sz.timeUntilServed("app/web:stable", good, func() { p.steer("rollback") })
+			p.waitUntil("the end", func(r *catalogv1.Rollout) error { return checkContains(r.GetPhase(), catalog.RolloutRolledBack) })
 			return forward, back
 		}
 		idleForward, idleBack := there()
@@ -43,10 +43,10 @@ func TestHotfixOvertakesBacklog(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		link.Heal()
-		sz.shows("app/web:1.0", hq.digestOf("app/web:1.0"))
+		sz.waitServes("app/web:1.0", hq.digestOf("app/web:1.0"))
 
 		fix := image(fixSize, 1)
-		took := sz.takes("app/web:fix", fix.Manifest.Digest, func() { hq.push("app/web:fix", fix) })
+		took := sz.timeUntilServed("app/web:fix", fix.Manifest.Digest, func() { hq.push("app/web:fix", fix) })
 		if most := 2*time.Second + fixSize*time.Second/rate; took > most {
 			t.Errorf("the fix took %v, want at most %v", took, most)
 		}
@@ -55,12 +55,12 @@ func TestHotfixOvertakesBacklog(t *testing.T) {
 		if back > idleBack+500*time.Millisecond || forward > 2*time.Second {
 			t.Errorf("a promotion and a rollback took %v and %v, but %v and %v on idle links", forward, back, idleForward, idleBack)
 		}
-		deletion := sz.takes("app/web:bad", "", func() { hq.unpublish("app/web:bad") })
+		deletion := sz.timeUntilServed("app/web:bad", "", func() { hq.unpublish("app/web:bad") })
 		latest := fmt.Sprint("app/web:1.", backlog-1)
-		raised := sz.takes(latest, last, func() {
-			all, err := hq.publishes(&adminv1.PublishRequest{Ref: latest, Urgent: true})
+		raised := sz.timeUntilServed(latest, last, func() {
+			all, err := hq.publish(&adminv1.PublishRequest{Ref: latest, Urgent: true})
 			must(t, err)
-			must(t, says(all[0].GetMessage(), "it is urgent until "))
+			must(t, checkContains(all[0].GetMessage(), "it is urgent until "))
 			if !all[0].GetUrgent() {
 				t.Error("only the message says that the image is urgent")
 			}
@@ -71,7 +71,7 @@ func TestHotfixOvertakesBacklog(t *testing.T) {
 		t.Logf("fix %v, promotion %v (idle %v), rollback %v (idle %v), deletion %v, urgent %v",
 			took, forward, idleForward, back, idleBack, deletion, raised)
 		waiting := fmt.Sprint("app/web:1.", backlog-2)
-		hq.where(waiting, "sz-a", func(w view.Site) error {
+		hq.waitRefStatus(waiting, "sz-a", func(w view.Site) error {
 			if w.BytesLeft < 400<<10 {
 				return errors.New("its bytes are not known")
 			}
@@ -90,17 +90,17 @@ func TestNewRecordEndsADelivery(t *testing.T) {
 		large := func(ref string) {
 			hq.push(ref, image(mib, 1))
 			time.Sleep(5 * time.Second)
-			hq.where(ref, "gd-a", inState("delivering"))
+			hq.waitRefStatus(ref, "gd-a", inState("delivering"))
 		}
 		soon := func(what, ref, digest string, change func()) {
 			t.Helper()
-			if took := gd.takes(ref, digest, change); took > 10*time.Second {
+			if took := gd.timeUntilServed(ref, digest, change); took > 10*time.Second {
 				t.Errorf("%s took %v", what, took)
 			}
 		}
 		small := func(ref string) string {
 			digest := hq.push(ref, image(1<<10, 1))
-			hq.quiet(ref, digest)
+			hq.waitDeliveredEverywhere(ref, digest)
 			return digest
 		}
 		small("app/web:latest")
@@ -113,7 +113,7 @@ func TestNewRecordEndsADelivery(t *testing.T) {
 		hq.push("app/web:latest", image(mib, 1))
 		time.Sleep(time.Minute)
 		link.Heal()
-		hq.where("app/web:latest", "gd-a", inState("delivering"))
+		hq.waitRefStatus("app/web:latest", "gd-a", inState("delivering"))
 		fix := image(1<<10, 1)
 		soon("a push over the backlog", "app/web:latest", fix.Manifest.Digest, func() { hq.push("app/web:latest", fix) })
 
@@ -124,18 +124,18 @@ func TestNewRecordEndsADelivery(t *testing.T) {
 		// An urgent push does not wait although it is no smaller. The two together would take more than a minute.
 		hq.push("app/web:latest", image(640<<10, 1))
 		time.Sleep(5 * time.Second)
-		gd.takes("app/web:latest", hq.push("app/web:latest", image(640<<10, 1)), func() {
-			_, err := hq.publishes(&adminv1.PublishRequest{Ref: "app/web:latest", Urgent: true})
+		gd.timeUntilServed("app/web:latest", hq.push("app/web:latest", image(640<<10, 1)), func() {
+			_, err := hq.publish(&adminv1.PublishRequest{Ref: "app/web:latest", Urgent: true})
 			must(t, err)
 		})
 
 		large("app/web:latest")
 		soon("a deletion", "app/web:latest", "", func() { hq.unpublish("app/web:latest") })
 
-		hq.stage()
-		p := hq.release(true, "prod/web:2", "prod/api:2")
-		p.in(catalog.RolloutSucceeded, 1)
-		gd.shows("prod/api:stable", bad)
+		hq.setStagedPolicy()
+		p := hq.promoteToStable(true, "prod/web:2", "prod/api:2")
+		p.waitPhase(catalog.RolloutSucceeded, 1)
+		gd.waitServes("prod/api:stable", bad)
 		time.Sleep(time.Minute)
 		large("prod/web:stable")
 		isUrgent := func() bool {
@@ -158,8 +158,8 @@ func TestStoppedLinkHoldsUpOnlyContent(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
 		hq, gd := sites["hq-a"], sites["gd-a"]
 		good, bad := hq.push("app/web:stable", image(1<<10, 1)), hq.push("app/web:bad", image(1<<10, 1))
-		hq.quiet("app/web:stable", good)
-		hq.quiet("app/web:bad", bad)
+		hq.waitDeliveredEverywhere("app/web:stable", good)
+		hq.waitDeliveredEverywhere("app/web:bad", bad)
 		hq.applyBudget(`{groups: [hq/gd], link: [{rate: 0}]}`, gd)
 		var last string
 		for n := range 20 {
@@ -169,17 +169,17 @@ func TestStoppedLinkHoldsUpOnlyContent(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Minute)
-		must(t, gd.gone("app/web:1.0"))
+		must(t, gd.checkGone("app/web:1.0"))
 		var p startedRollout
-		took := gd.takes("app/web:stable", bad, func() { p = hq.release(false, "app/web:bad") }) +
-			gd.takes("app/web:stable", good, func() { p.steer("rollback") }) +
-			gd.takes("app/web:bad", "", func() { hq.unpublish("app/web:bad") })
+		took := gd.timeUntilServed("app/web:stable", bad, func() { p = hq.promoteToStable(false, "app/web:bad") }) +
+			gd.timeUntilServed("app/web:stable", good, func() { p.steer("rollback") }) +
+			gd.timeUntilServed("app/web:bad", "", func() { hq.unpublish("app/web:bad") })
 		if took > 3*time.Second {
 			t.Errorf("a promotion, a rollback and a deletion took %v", took)
 		}
 		hq.applyBudget(`{groups: [hq/gd], link: [{rate: 1Mbps}]}`)
-		gd.shows("app/web:1.19", last)
-		gd.shows("app/web:beta9", hq.digestOf("app/web:1.9"))
+		gd.waitServes("app/web:1.19", last)
+		gd.waitServes("app/web:beta9", hq.digestOf("app/web:1.9"))
 	})
 }
 
@@ -189,24 +189,24 @@ func TestSetsDoNotWaitForEachOthersContent(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd", fake: true})
 		hq, gd := sites["hq-a"], sites["gd-a"]
 		lost, digests := image(256<<10, 1), map[string]string{}
-		hq.quiet("a/web:stable", hq.push("a/web:stable", lost))
+		hq.waitDeliveredEverywhere("a/web:stable", hq.push("a/web:stable", lost))
 		for _, ref := range []string{"a/api:stable", "a/web:2", "a/api:2", "b/web:2", "b/api:2"} {
 			digests[ref] = hq.push(ref, image(1<<10, 1))
-			hq.quiet(ref, digests[ref])
+			hq.waitDeliveredEverywhere(ref, digests[ref])
 		}
-		p := hq.release(false, "a/web:2", "a/api:2")
-		p.in(catalog.RolloutSucceeded, 1)
+		p := hq.promoteToStable(false, "a/web:2", "a/api:2")
+		p.waitPhase(catalog.RolloutSucceeded, 1)
 		for _, b := range lost.Blobs {
 			gd.faulty.RemoveBlob("a/web", registry.DigestOf(b))
 		}
 		hq.linkTo(gd).Shape(8<<10, time.Millisecond)
 		p.steer("rollback")
 		time.Sleep(3 * time.Second)
-		took := gd.takes("b/web:stable", digests["b/web:2"], func() { hq.release(false, "b/web:2", "b/api:2") })
+		took := gd.timeUntilServed("b/web:stable", digests["b/web:2"], func() { hq.promoteToStable(false, "b/web:2", "b/api:2") })
 		if took > 15*time.Second || gd.faulty.Tag("a/api", "stable") != digests["a/api:2"] {
 			t.Errorf("the other set took %v, and the registry shows %v", took, gd.faulty.Tags())
 		}
-		gd.shows("a/web:stable", lost.Manifest.Digest)
-		gd.shows("a/api:stable", digests["a/api:stable"])
+		gd.waitServes("a/web:stable", lost.Manifest.Digest)
+		gd.waitServes("a/api:stable", digests["a/api:stable"])
 	})
 }

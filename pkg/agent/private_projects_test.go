@@ -23,7 +23,7 @@ func testPrivateProjectsAreNamed(t *testing.T) {
 	serveNetwork := func(cfg *config.Config, _ *env.Env) { // the addresses of the world count as loopback, and its names don't
 		cfg.Registry.Listen, cfg.Fabric.Advertise = "0.0.0.0:5000", cfg.Site+":7401"
 	}
-	sites := lay(t,
+	sites := prepareSites(t,
 		spec{name: "hq-a", group: "hq", fake: true, harbor: true},
 		spec{name: "gd-a", group: "hq/gd", fake: true, harbor: true},
 		spec{name: "hn-a", group: "hq/hn", edit: serveNetwork, extra: "subscribe: {exclude: [\"payroll/**\"]}\n"},
@@ -38,11 +38,11 @@ func testPrivateProjectsAreNamed(t *testing.T) {
 	for _, s := range sites {
 		s.start()
 	}
-	hq.ready()
+	hq.waitReady()
 	for _, ref := range []string{"payroll/app:1", "shop/web:1"} {
 		digest := hq.push(ref, image(1<<10, 1))
 		time.Sleep(10 * time.Minute) // this Harbor sends no webhooks
-		sites["gd-a"].shows(ref, digest)
+		sites["gd-a"].waitServes(ref, digest)
 	}
 	lists := func(projects string, groups ...string) {
 		t.Helper()

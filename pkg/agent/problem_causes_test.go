@@ -51,7 +51,7 @@ func TestProblems_OfCertificates(t *testing.T) {
 			cfg.HTTP.TLS.Cert, cfg.HTTP.TLS.Key = cfg.TLS.Cert, cfg.TLS.Key
 			cfg.Registry.TLS.Cert, cfg.Registry.TLS.Key = cfg.TLS.Cert, cfg.TLS.Key
 		}
-		hq := lay(t, spec{name: "hq", group: "hq", extra: fmt.Sprintf(keys, dir), edit: useEverywhere})["hq"]
+		hq := prepareSites(t, spec{name: "hq", group: "hq", extra: fmt.Sprintf(keys, dir), edit: useEverywhere})["hq"]
 		hq.start()
 		for _, c := range []string{cause.CertificateExpires, cause.HTTPCertificateExpires, cause.RegistryCertificateExpires} {
 			hq.requireProblem(c, view.SeverityWarning, ":hq:hq", "expires in")
@@ -81,7 +81,7 @@ func TestProblems_OfHeadquarters(t *testing.T) {
 		a, b := sites["a"], sites["b"]
 		for i := range 8 {
 			ref := fmt.Sprint("app/web:", i)
-			b.shows(ref, a.push(ref, image(100+i, 1)))
+			b.waitServes(ref, a.push(ref, image(100+i, 1)))
 		}
 		a.deleteTag("app/web:0")
 		a.deleteTag("app/web:1")
@@ -97,15 +97,15 @@ func TestTree_OwnReasonOfAGroup(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", own: true})
 		hq := sites["hq"]
-		hq.freezes("hq/gd", time.Hour)
+		hq.freezeGroup("hq/gd", time.Hour)
 		sites["gd"].killRegistry()
-		hq.treeSays("gd", "degraded")
+		hq.waitSiteState("gd", "degraded")
 		eventually(t, "the group has both reasons", func() error {
 			g := hq.groups()["hq/gd"]
 			if g.GetReason() != g.GetOwnReason()+"; gd: "+g.GetMembers()[0].GetReason() {
 				return fmt.Errorf("it is %v", g)
 			}
-			return says(g.GetOwnReason(), "frozen")
+			return checkContains(g.GetOwnReason(), "frozen")
 		})
 	})
 }

@@ -18,17 +18,17 @@ func TestProblems_OneForEachMachine(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
 		hq := sites["hq"]
-		hq.treeSays("sz", "synced")
-		hq.hasProblems()
-		sites["sz"].doctorSays("quorum", "ok", "one member")
+		hq.waitSiteState("sz", "synced")
+		hq.waitProblemMetrics()
+		sites["sz"].waitDoctorCheck("quorum", "ok", "one member")
 		time.Sleep(10 * time.Minute) // the links come to rest
 		for _, name := range []string{"gd", "sz"} {
 			sites[name].stop()
-			hq.treeSays("sz", "unreachable")
-			hq.hasProblems(fmt.Sprintf(`cause="unreachable",group=%q,severity="error",site=%q`, sites[name].group, name))
-			hq.doctorSays("below: unreachable", "warn", name+": ")
+			hq.waitSiteState("sz", "unreachable")
+			hq.waitProblemMetrics(fmt.Sprintf(`cause="unreachable",group=%q,severity="error",site=%q`, sites[name].group, name))
+			hq.waitDoctorCheck("below: unreachable", "warn", name+": ")
 			sites[name].start()
-			hq.hasProblems()
+			hq.waitProblemMetrics()
 		}
 	})
 }
@@ -37,7 +37,7 @@ func TestProblems_OneForEachMachine(t *testing.T) {
 func TestProblems_RenewalFails(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		f := startRenewing(t, "hq/hq-a", "hq/sz/sz")
-		f.delivers("app/web:1")
+		f.pushAndWait("app/web:1")
 		f.sites["hq-a"].stop()
 		time.Sleep(44 * time.Minute)
 		if metrics, err := f.sites["sz"].get("/metrics"); !strings.Contains(metrics, `cause="certificate-expires"`) {
@@ -51,7 +51,7 @@ func TestProblems_WhyNamesTheDisk(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		var d disk
 		hq, city := d.startPair(t)
-		city.shows("app/web:1", hq.push("app/web:1", image(1<<10, 1)))
+		city.waitServes("app/web:1", hq.push("app/web:1", image(1<<10, 1)))
 		d.set(func(site, op string) error {
 			if site == "c" && strings.HasPrefix(op, "raft.") {
 				return syscall.ENOSPC
@@ -59,13 +59,13 @@ func TestProblems_WhyNamesTheDisk(t *testing.T) {
 			return nil
 		})
 		hq.push("app/web:1", image(2<<10, 1))
-		hq.hasProblems(`cause="disk-full",group="hq/c",severity="error",site="c"`)
+		hq.waitProblemMetrics(`cause="disk-full",group="hq/c",severity="error",site="c"`)
 		why, err := hq.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "c"})
 		if err != nil || why.GetState() != "waiting" || why.GetCause() != "disk-full" {
 			t.Errorf("%v: %v", err, why)
 		}
 		d.set(nil)
-		hq.hasProblems()
+		hq.waitProblemMetrics()
 	})
 }
 
@@ -74,19 +74,19 @@ func TestProblems_DiskIsFull(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
 		hq, gd := sites["hq"], sites["gd"]
-		hq.treeSays("gd", "synced")
+		hq.waitSiteState("gd", "synced")
 		time.Sleep(10 * time.Minute) // the link comes to rest
 		filled, free := time.Now(), gd.host.FillDisk(func(string) bool { return false })
-		gd.doctorSays("disk", "fail", "0 B left", "causes.md#disk-low")
-		hq.hasProblems(`cause="disk-low",group="hq/gd",severity="error",site="gd"`)
+		gd.waitDoctorCheck("disk", "fail", "0 B left", "causes.md#disk-low")
+		hq.waitProblemMetrics(`cause="disk-low",group="hq/gd",severity="error",site="gd"`)
 		time.Sleep(time.Hour)
-		hq.doctorSays("below: disk-low", "warn", "gd: its disk has only 0 B free")
+		hq.waitDoctorCheck("below: disk-low", "warn", "gd: its disk has only 0 B free")
 		if since := hq.agent.overview.Problems()[0].Since; since == nil || since.Sub(filled).Abs() > time.Minute {
 			t.Errorf("the disk was filled at %s, and the problem began at %v", filled, since)
 		}
 		free()
-		gd.doctorSays("disk", "ok")
-		hq.hasProblems()
+		gd.waitDoctorCheck("disk", "ok")
+		hq.waitProblemMetrics()
 	})
 }
 
@@ -103,18 +103,18 @@ func TestProblems_WhyNamesTheCertificate(t *testing.T) {
 		}
 		sites := start(t, secured("hq", "hq", 10*time.Minute), secured("gd", "hq/gd", oneDay))
 		hq := sites["hq"]
-		hq.treeSays("gd", "synced")
+		hq.waitSiteState("gd", "synced")
 		time.Sleep(20 * time.Minute)
 		sites["gd"].stop()
 		sites["gd"].start()
 		hq.push("app/web:1", image(1<<10, 1))
-		hq.doctorSays("certificate", "fail", "tls.crt expired at", "causes.md#certificate-expires")
+		hq.waitDoctorCheck("certificate", "fail", "tls.crt expired at", "causes.md#certificate-expires")
 		eventually(t, "why names the certificate", func() error {
 			why, err := hq.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "gd"})
 			if err != nil || why.GetExactCause() != "certificate-expires" {
 				return fmt.Errorf("it says %v, %v", why, err)
 			}
-			return says(why.GetAnswer(), "At hq, its certificate has expired")
+			return checkContains(why.GetAnswer(), "At hq, its certificate has expired")
 		})
 	})
 }
@@ -129,7 +129,7 @@ func TestProblems_SeveralCausesAtASite(t *testing.T) {
 				return r.Method == http.MethodPost && strings.Contains(r.URL.Path, repo)
 			}, Status: status, Code: code})
 			hq.push(repo+":1", image(1<<10, 1))
-			hq.where(repo+":1", "gd", inState("failed"))
+			hq.waitRefStatus(repo+":1", "gd", inState("failed"))
 			time.Sleep(10 * time.Minute)
 		}
 		refuse("zzz/app", http.StatusForbidden, "DENIED")
@@ -141,7 +141,7 @@ func TestProblems_SeveralCausesAtASite(t *testing.T) {
 		if apart := got[0].Since.Sub(*got[1].Since); apart.Round(time.Minute) != 10*time.Minute {
 			t.Errorf("their starts are %v apart", apart)
 		}
-		hq.describes("gd", got[0].Fix, got[1].Fix)
+		hq.waitDescription("gd", got[0].Fix, got[1].Fix)
 	})
 }
 
@@ -150,16 +150,16 @@ func TestWhy_FrozenBeforeItsWave(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
 		hq, gd := sites["hq"], sites["gd"]
-		hq.stage()
-		hq.treeSays("sz", "synced")
-		gd.freezes("hq/gd/sz", time.Hour)
+		hq.setStagedPolicy()
+		hq.waitSiteState("sz", "synced")
+		gd.freezeGroup("hq/gd/sz", time.Hour)
 		hq.push("prod/web:2", image(1<<10, 1))
 		hq.promote("prod/web:2", "live", "{name: first, groups: [hq, hq/gd], soak: 10m}", "{name: last, groups: ['**']}")
-		hq.where("prod/web:live", "sz", inState("held"))
+		hq.waitRefStatus("prod/web:live", "sz", inState("held"))
 		for _, asked := range []*site{hq, gd} {
-			asked.whySays("prod/web:live", "sz", "wave", "frozen in hq/gd/sz", "fanoutctl thaw hq/gd/sz")
+			asked.requireWhy("prod/web:live", "sz", "wave", "frozen in hq/gd/sz", "fanoutctl thaw hq/gd/sz")
 		}
-		gd.whySays("prod/web:live", "sz", "ask a release manager")
+		gd.requireWhy("prod/web:live", "sz", "ask a release manager")
 	})
 }
 
@@ -180,16 +180,16 @@ func TestProblems_RollbackAfterCutover(t *testing.T) {
 				return err
 			})
 		}
-		gd.shows(liveRef, hq.push(liveRef, image(1<<10, 1)))
-		gd.shows("prod/web:2", hq.push("prod/web:2", image(1<<10, 2)))
+		gd.waitServes(liveRef, hq.push(liveRef, image(1<<10, 1)))
+		gd.waitServes("prod/web:2", hq.push("prod/web:2", image(1<<10, 2)))
 		p := hq.promote("prod/web:2", "live", lastWave)
-		p.in("succeeded", 1)
+		p.waitPhase("succeeded", 1)
 		for _, name := range []string{"gd", "hn", "sz"} {
 			sites[name].stop()
-			hq.treeSays(name, "unreachable")
+			hq.waitSiteState(name, "unreachable")
 		}
 		p.steer("rollback")
-		p.in("rolled-back", 1)
+		p.waitPhase("rolled-back", 1)
 		if got := hq.waitForProblem("rollback-incomplete").Affected; !slices.Equal(got, []string{"hq/gd"}) {
 			t.Errorf("the problem names %q", got)
 		}

@@ -24,8 +24,8 @@ func testPromoteChecks(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	g.config = fmt.Sprintf("{type: oci, url: %q}\nrollouts: {checks: [%q]}", g.url, allowed)
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
-	hq.shows("app/web:1", hq.push("app/web:1"))
-	hq.state("app/web:1", "")
+	hq.waitServes("app/web:1", hq.push("app/web:1"))
+	hq.waitRefState("app/web:1", "")
 	start := func(url string, dry bool) (*adminv1.StartRolloutResponse, error) {
 		return hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{
 			Refs: []string{"app/web:1"}, As: "stable", DryRun: dry, PlanName: "p.yaml",

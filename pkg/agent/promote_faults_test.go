@@ -34,14 +34,14 @@ func testPromoteProvinceCutOff(t *testing.T) {
 	img := image(1<<16, 2)
 	for _, word := range []string{"wait", "skip", "fail"} {
 		digest = hq.push("app/"+word+":2", img)
-		hq.quiet("app/"+word+":2", digest)
+		hq.waitDeliveredEverywhere("app/"+word+":2", digest)
 	}
 	for _, word := range []string{"wait", "skip", "fail"} {
 		p := hq.promote("app/"+word+":2", "stable",
 			`{name: all, groups: ["**"], maxConcurrent: 100%, gates: {before: [{approval: {}}]}, onOffline: `+word+"}")
 		by[word] = p
 		for _, g := range []string{"hq", "hq/gd", "hq/gd/sz"} {
-			p.group(g, "staged")
+			p.waitGroupPhase(g, "staged")
 		}
 	}
 	link.Silence()
@@ -49,34 +49,34 @@ func testPromoteProvinceCutOff(t *testing.T) {
 		p.steer("approve")
 	}
 	for _, p := range by {
-		p.group("hq", "succeeded")
-		p.group("hq/gd", "running")
+		p.waitGroupPhase("hq", "succeeded")
+		p.waitGroupPhase("hq/gd", "running")
 	}
 	link.Cut()
 
-	by["fail"].in("paused", 0)
-	by["fail"].group("hq/gd", "failed", "offline", "unreachable")
-	by["skip"].in("succeeded", 1)
-	by["skip"].group("hq/gd", "offline", "unreachable")
-	by["skip"].group("hq/gd/sz", "offline", "unreachable")
-	by["wait"].group("hq/gd", "running", "offline", "unreachable")
-	by["wait"].in("running", 0)
+	by["fail"].waitPhase("paused", 0)
+	by["fail"].waitGroupPhase("hq/gd", "failed", "offline", "unreachable")
+	by["skip"].waitPhase("succeeded", 1)
+	by["skip"].waitGroupPhase("hq/gd", "offline", "unreachable")
+	by["skip"].waitGroupPhase("hq/gd/sz", "offline", "unreachable")
+	by["wait"].waitGroupPhase("hq/gd", "running", "offline", "unreachable")
+	by["wait"].waitPhase("running", 0)
 	for word := range by {
-		must(t, errors.Join(sites["gd-a"].gone("app/"+word+":stable"), sites["sz-a"].gone("app/"+word+":stable")))
+		must(t, errors.Join(sites["gd-a"].checkGone("app/"+word+":stable"), sites["sz-a"].checkGone("app/"+word+":stable")))
 	}
 
 	link.Heal()
 	for word, p := range by {
-		sites["gd-a"].shows("app/"+word+":stable", digest)
-		sites["sz-a"].shows("app/"+word+":stable", digest)
-		p.group("hq/gd", "succeeded")
-		p.group("hq/gd/sz", "succeeded")
+		sites["gd-a"].waitServes("app/"+word+":stable", digest)
+		sites["sz-a"].waitServes("app/"+word+":stable", digest)
+		p.waitGroupPhase("hq/gd", "succeeded")
+		p.waitGroupPhase("hq/gd/sz", "succeeded")
 	}
-	by["wait"].in("succeeded", 1)
-	by["fail"].in("paused", 0) // it waits for a person
+	by["wait"].waitPhase("succeeded", 1)
+	by["fail"].waitPhase("paused", 0) // it waits for a person
 	by["fail"].steer("resume")
-	by["fail"].in("succeeded", 1)
-	by["skip"].in("succeeded", 1)
+	by["fail"].waitPhase("succeeded", 1)
+	by["skip"].waitPhase("succeeded", 1)
 }
 
 // TestPromote_RegistryFails: a registry refuses a tag in the first wave. Without maxFailures, onFailure
@@ -94,10 +94,10 @@ func testPromoteRegistryFails(t *testing.T) {
 		was = hq.push("prod/"+w+":stable", old)
 	}
 	for _, w := range words {
-		gd.shows("prod/"+w+":stable", was)
-		hn.shows("prod/"+w+":stable", was)
+		gd.waitServes("prod/"+w+":stable", was)
+		hn.waitServes("prod/"+w+":stable", was)
 	}
-	hq.stage()
+	hq.setStagedPolicy()
 	by := map[string]startedRollout{}
 	heal := map[string]func(){}
 	for _, w := range words {
@@ -113,16 +113,16 @@ func testPromoteRegistryFails(t *testing.T) {
 			"{name: rest, groups: [hq], gates: {before: [{approval: {}}]}}")
 	}
 
-	r := by["pause"].in("paused", 0)
-	if err := says(r.GetReason(), "wave provinces", "1 group failed, and the limit is 0", "hq/gd"); err != nil {
+	r := by["pause"].waitPhase("paused", 0)
+	if err := checkContains(r.GetReason(), "wave provinces", "1 group failed, and the limit is 0", "hq/gd"); err != nil {
 		t.Error(err)
 	}
-	by["pause"].group("hq/gd", "failed", "500", "UNKNOWN", "the database is down")
-	by["abort"].in("failed", 0)
-	by["rollback"].in("rolled-back", 0)
-	by["within"].in("awaiting-approval", 1)
-	by["within"].group("hq/gd", "failed", "500", "UNKNOWN", "the database is down")
-	by["within"].group("hq/hn", "succeeded")
+	by["pause"].waitGroupPhase("hq/gd", "failed", "500", "UNKNOWN", "the database is down")
+	by["abort"].waitPhase("failed", 0)
+	by["rollback"].waitPhase("rolled-back", 0)
+	by["within"].waitPhase("awaiting-approval", 1)
+	by["within"].waitGroupPhase("hq/gd", "failed", "500", "UNKNOWN", "the database is down")
+	by["within"].waitGroupPhase("hq/hn", "succeeded")
 	for _, w := range words {
 		if got := gd.faulty.Tag("prod/"+w, "stable"); got != was {
 			t.Errorf("%s: the registry that fails shows %s", w, got)
@@ -131,21 +131,21 @@ func testPromoteRegistryFails(t *testing.T) {
 	}
 	// Released tags are delivered in the end, and tags that were rolled back are not.
 	for _, w := range []string{"abort", "pause", "within"} {
-		gd.shows("prod/"+w+":stable", is)
-		hn.shows("prod/"+w+":stable", is)
-		by[w].group("hq/gd", "succeeded")
+		gd.waitServes("prod/"+w+":stable", is)
+		hn.waitServes("prod/"+w+":stable", is)
+		by[w].waitGroupPhase("hq/gd", "succeeded")
 	}
-	by["pause"].in("paused", 0)
+	by["pause"].waitPhase("paused", 0)
 	by["pause"].steer("resume")
-	by["pause"].in("awaiting-approval", 1)
+	by["pause"].waitPhase("awaiting-approval", 1)
 	by["pause"].steer("approve")
-	by["pause"].in("succeeded", 2)
+	by["pause"].waitPhase("succeeded", 2)
 	by["within"].steer("approve")
-	by["within"].in("succeeded", 2)
-	by["abort"].in("failed", 0)
-	by["rollback"].in("rolled-back", 0)
-	gd.shows("prod/rollback:stable", was)
-	hn.shows("prod/rollback:stable", was)
+	by["within"].waitPhase("succeeded", 2)
+	by["abort"].waitPhase("failed", 0)
+	by["rollback"].waitPhase("rolled-back", 0)
+	gd.waitServes("prod/rollback:stable", was)
+	hn.waitServes("prod/rollback:stable", was)
 }
 
 // TestPromote_Gates: one gate says no, one hangs, one can't be reached, and one says yes in the end. The
@@ -188,7 +188,7 @@ func testPromoteGates(t *testing.T) {
 
 	img := image(1<<14, 1)
 	digest := hq.push("app/web:1", img)
-	hq.quiet("app/web:1", digest)
+	hq.waitDeliveredEverywhere("app/web:1", digest)
 	gates := []struct {
 		tag, url, onFailure, phase string
 		attempts                   uint32
@@ -216,14 +216,14 @@ func testPromoteGates(t *testing.T) {
 		if g.phase == "succeeded" {
 			wave = 1
 		}
-		p.in(g.phase, wave)
+		p.waitPhase(g.phase, wave)
 		doc := p.document()
 		gate := doc.Waves[0].Gates[0]
 		if gate.Attempts < g.attempts || gate.TookSeconds < g.took.Seconds() ||
 			gate.TookSeconds == 0 && g.url != nowhere || gate.URL != g.url || gate.When != "before" {
 			t.Errorf("%s: %+v", g.tag, gate)
 		}
-		if err := says(gate.Detail, g.words...); err != nil {
+		if err := checkContains(gate.Detail, g.words...); err != nil {
 			t.Errorf("%s: %v", g.tag, err)
 		}
 		if g.phase == "succeeded" {
@@ -235,22 +235,22 @@ func testPromoteGates(t *testing.T) {
 		if gate.Result != "failed" || gate.WaitedSeconds < 3 || gate.WaitedSeconds > 30 {
 			t.Errorf("%s: %+v", g.tag, gate)
 		}
-		if err := says(doc.Waves[0].Reason, append(g.words, "no answer of 2xx within 3s", g.url)...); err != nil {
+		if err := checkContains(doc.Waves[0].Reason, append(g.words, "no answer of 2xx within 3s", g.url)...); err != nil {
 			t.Errorf("%s: %v", g.tag, err)
 		}
-		if err := hq.gone("app/web:" + g.tag); err != nil {
+		if err := hq.checkGone("app/web:" + g.tag); err != nil {
 			t.Errorf("%s: behind a gate that failed: %v", g.tag, err)
 		}
 	}
-	hq.shows("app/web:later", digest)
+	hq.waitServes("app/web:later", digest)
 
 	well.Store(true)
 	by["no"].steer("resume") // the gate is checked again
-	by["no"].in("succeeded", 1)
+	by["no"].waitPhase("succeeded", 1)
 	if gate := by["no"].document().Waves[0].Gates[0]; gate.Result != "passed" || gate.Detail != "status 200" {
 		t.Errorf("after it was resumed: %+v", gate)
 	}
-	hq.shows("app/web:no", digest)
+	hq.waitServes("app/web:no", digest)
 }
 
 // TestPromotionIsAskedForAtAnyMember: policies, plans and dry runs work at every member of headquarters, not
@@ -262,7 +262,7 @@ func testPromotionIsAskedForAtAnyMember(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	digest := sites["hq-a"].push("app/web:1.0", image(1<<10, 2))
-	sites["hq-a"].where("app/web:1.0", "gd-a", inState("delivered"))
+	sites["hq-a"].waitRefStatus("app/web:1.0", "gd-a", inState("delivered"))
 	for _, name := range []string{"hq-a", "hq-b", "hq-c"} { // one of them is the root
 		c := sites[name].admin
 		set, err := c.SetPolicies(ctx, &adminv1.SetPoliciesRequest{Upsert: true, Policies: []*catalogv1.Policy{{Name: name, Repositories: []string{"prod/" + name}, Delivery: "staged"}}})
@@ -314,30 +314,30 @@ spec:
 		t.Errorf("%v, %v", policies, err)
 	}
 	_, err = c.SetPolicies(ctx, &adminv1.SetPoliciesRequest{Remove: []string{"hq-a-2", "none"}})
-	isCode(t, "a policy that is not there", err, codes.NotFound)
+	requireCode(t, "a policy that is not there", err, codes.NotFound)
 	_, err = c.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{"app/web:9"}})
-	isCode(t, "a ref that is not there", err, codes.NotFound)
+	requireCode(t, "a ref that is not there", err, codes.NotFound)
 	_, err = c.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{"app/web:1.0"}, As: "stable", Plan: []byte("kind: Plam")})
-	isCode(t, "a plan that is none", err, codes.InvalidArgument)
+	requireCode(t, "a plan that is none", err, codes.InvalidArgument)
 	_, err = c.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{"app/web:1.0@sha256:" + strings.Repeat("0", 64)}, As: "stable"})
-	isCode(t, "a digest that it never was", err, codes.FailedPrecondition)
+	requireCode(t, "a digest that it never was", err, codes.FailedPrecondition)
 	_, err = c.SteerRollout(ctx, &adminv1.SteerRolloutRequest{Id: "nothing", Verb: "pause"})
-	isCode(t, "a rollout that is not there", err, codes.NotFound)
+	requireCode(t, "a rollout that is not there", err, codes.NotFound)
 	_, err = sites["gd-a"].admin.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{"app/web:1.0"}})
-	isCode(t, "at a province", err, codes.FailedPrecondition)
+	requireCode(t, "at a province", err, codes.FailedPrecondition)
 
 	plan := []byte("apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: p}\nspec:\n  waves:\n  - {name: all, groups: ['**'], gates: {before: [{approval: {}}]}}\n")
 	started, err := c.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{"app/web:1.0"}, As: "stable", Plan: plan})
 	must(t, err)
 	id := started.GetRollout().GetId()
 	_, err = c.StartRollout(ctx, &adminv1.StartRolloutRequest{Refs: []string{"app/web:1.0"}, As: "stable", DryRun: true})
-	isCode(t, "a second promotion of the same ref", err, codes.FailedPrecondition)
+	requireCode(t, "a second promotion of the same ref", err, codes.FailedPrecondition)
 	_, err = c.SteerRollout(ctx, &adminv1.SteerRolloutRequest{Id: id, Verb: "resume", Reason: "it is not paused"})
-	isCode(t, "a word that is obeyed already", err, codes.OK)
+	requireCode(t, "a word that is obeyed already", err, codes.OK)
 	_, err = c.SteerRollout(ctx, &adminv1.SteerRolloutRequest{Id: id, Verb: "sing"})
-	isCode(t, "an unknown word", err, codes.InvalidArgument)
+	requireCode(t, "an unknown word", err, codes.InvalidArgument)
 	_, err = c.SteerRollout(ctx, &adminv1.SteerRolloutRequest{Id: id, Verb: "retry", Group: "hq/gd"})
-	isCode(t, "a word that is not for that now", err, codes.FailedPrecondition)
+	requireCode(t, "a word that is not for that now", err, codes.FailedPrecondition)
 	steered, err := c.SteerRollout(ctx, &adminv1.SteerRolloutRequest{Id: id, Verb: "abort", Reason: "second thoughts"})
 	if err != nil || steered.GetRollout().GetPhase() != "aborted" {
 		t.Errorf("%v, %v", steered, err)
@@ -345,20 +345,20 @@ spec:
 
 	until := timestamppb.New(time.Now().Add(time.Hour))
 	_, err = c.SetFreeze(ctx, &adminv1.SetFreezeRequest{Group: "hq/hn", Reason: "x", Until: until})
-	isCode(t, "a freeze of a group that is not known", err, codes.NotFound)
+	requireCode(t, "a freeze of a group that is not known", err, codes.NotFound)
 	gd := sites["gd-a"].admin
 	f, err := gd.SetFreeze(ctx, &adminv1.SetFreezeRequest{Group: "hq/gd", Reason: "festival", Until: until})
 	if err != nil || f.GetFreeze().GetGroup() != "hq/gd" || f.GetFreeze().GetBy() != "local" {
 		t.Errorf("%v, %v", f, err)
 	}
 	_, err = gd.SetFreeze(ctx, &adminv1.SetFreezeRequest{Group: "hq", Thaw: true})
-	isCode(t, "a province thaws headquarters", err, codes.FailedPrecondition)
+	requireCode(t, "a province thaws headquarters", err, codes.FailedPrecondition)
 	thawed, err := c.SetFreeze(ctx, &adminv1.SetFreezeRequest{Group: "hq/gd", Thaw: true})
 	if err != nil || !thawed.GetThawed() {
 		t.Errorf("headquarters thaws a province: %v, %v", thawed, err)
 	}
 	_, err = sites["hq-c"].admin.SetFreeze(ctx, &adminv1.SetFreezeRequest{Reason: "everywhere", Until: until})
-	isCode(t, "a freeze at headquarters, at any member", err, codes.OK)
+	requireCode(t, "a freeze at headquarters, at any member", err, codes.OK)
 }
 
 // TestFreeze_Bounds: a freeze keeps tags as they are, and ends by itself: at its end, or after the time to
@@ -372,8 +372,8 @@ func testFreezeBounds(t *testing.T) {
 	const most = time.Minute // the minimum that a policy may set
 	old, next := image(1<<10, 1), image(1<<10, 2)
 	was, is := old.Manifest.Digest, next.Manifest.Digest
-	hq.quiet(bounded, hq.push(bounded, old))
-	hq.quiet(free, hq.push(free, old))
+	hq.waitDeliveredEverywhere(bounded, hq.push(bounded, old))
+	hq.waitDeliveredEverywhere(free, hq.push(free, old))
 	hq.setPolicy(&catalogv1.Policy{
 		Name: "bounded", Repositories: []string{"prod/**"}, Delivery: "cascade", MaxFreeze: durationpb.New(most)})
 	freeze := func(s *site, d time.Duration) *adminv1.SetFreezeResponse {
@@ -388,24 +388,24 @@ func testFreezeBounds(t *testing.T) {
 	hq.push(bounded, next)
 	hq.push(free, next)
 	for ref, until := range map[string]time.Time{bounded: bound, free: hour} {
-		hq.where(ref, "gd-a", inState("held", "frozen in hq/gd by local until "+until.Format(time.RFC3339), "stocktaking"))
+		hq.waitRefStatus(ref, "gd-a", inState("held", "frozen in hq/gd by local until "+until.Format(time.RFC3339), "stocktaking"))
 	}
 	moves := func(s *site, at time.Time, refs ...string) {
 		t.Helper()
 		time.Sleep(time.Until(at) - time.Second) // reported times have whole seconds
 		for _, ref := range refs {
-			s.shows(ref, was)
+			s.waitServes(ref, was)
 		}
 		for _, ref := range refs {
-			s.shows(ref, is)
+			s.waitServes(ref, is)
 		}
 	}
 	moves(hn, short.GetUntil().AsTime(), bounded, free)
 	moves(gd, bound, bounded)
-	gd.shows(free, was) // no policy bounds its freeze
+	gd.waitServes(free, was) // no policy bounds its freeze
 	_, err := gd.admin.SetFreeze(t.Context(), &adminv1.SetFreezeRequest{Thaw: true})
 	must(t, err)
-	gd.shows(free, is)
+	gd.waitServes(free, is)
 	again := freeze(gd, time.Hour)
 	if x := again.GetShorter(); len(x) != 1 || x[0].GetRefs() != 1 || x[0].GetExample() != bounded ||
 		!x[0].GetUntil().AsTime().Equal(again.GetFreeze().GetSince().AsTime().Add(most)) {
@@ -419,10 +419,10 @@ func TestPromote_RightAfterARollback(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
 		hq := sites["hq"]
 		for _, tag := range []string{"1", "2"} {
-			hq.quiet("app/web:"+tag, hq.push("app/web:"+tag, image(100, 1)))
+			hq.waitDeliveredEverywhere("app/web:"+tag, hq.push("app/web:"+tag, image(100, 1)))
 		}
 		wrong := hq.promote("app/web:1", "live", "{name: all, groups: ['**']}")
-		wrong.in("succeeded", 1)
+		wrong.waitPhase("succeeded", 1)
 		wrong.steer("rollback")
 		_, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"app/web:2"}, As: "live"})
 		must(t, err)

@@ -21,7 +21,7 @@ func testRepeatedJob(t *testing.T) {
 	type request = adminv1.StartRolloutRequest
 	hq := newReleasing(t)
 	for _, ref := range []string{"app/web:1", "app/web:2", "app/api:1", "app/db:1"} {
-		hq.built(ref, "", time.Time{})
+		hq.pushVersion(ref, "", time.Time{})
 	}
 	job := func(change func(*request)) (*adminv1.StartRolloutResponse, error) {
 		req := &request{Refs: []string{"app/web:1", "app/api:1"}, As: "live", StoredPlan: "held", AcceptRunning: true}
@@ -81,7 +81,7 @@ func TestRepeatedJob_Again(t *testing.T) { inWorld(t, testRepeatedJobAgain) }
 
 func testRepeatedJobAgain(t *testing.T) {
 	hq := newReleasing(t)
-	hq.built("app/web:1.0.0", "", time.Time{})
+	hq.pushVersion("app/web:1.0.0", "", time.Time{})
 	again := func(r *adminv1.StartRolloutRequest) { r.Again, r.AcceptRunning = true, true }
 	first, err := hq.apply("1.0.0", "1", again)
 	must(t, err)

@@ -24,18 +24,18 @@ func TestRollout_NewTag(t *testing.T) { inWorld(t, testRolloutNewTag) }
 func testRolloutNewTag(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{tree["hq"], tree["hq"].admin}
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	refs := []string{"prod/cache:1", "prod/db:1", "prod/web:1"}
 	for _, ref := range refs {
 		hq.push(ref)
-		tree["hq/gd"].state(ref, "held")
+		tree["hq/gd"].waitRefState(ref, "held")
 	}
-	hq.promote("r1", refs, same, "hq", "hq/gd")
-	hq.ends("r1", catalog.RolloutSucceeded)
-	other := hq.rolloutOf("r2", refs[:2], same, "hq", "hq/gd")
+	hq.promote("r1", refs, sameRef, "hq", "hq/gd")
+	hq.waitEnded("r1", catalog.RolloutSucceeded)
+	other := hq.rolloutOf("r2", refs[:2], sameRef, "hq", "hq/gd")
 	other.Items, other.Unchanged = other.Items[:1], other.Items[1:]
-	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: other}}})
-	hq.ends("r2", catalog.RolloutSucceeded)
+	hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: other}}})
+	hq.waitEnded("r2", catalog.RolloutSucceeded)
 	final := proto.CloneOf(hq.Node.Catalog().Rollout("r1"))
 	final.Settled = true // as after a hundred others
 	if why := hq.Node.Catalog().WhyFinal(final); !strings.HasSuffix(why, "that ended; remove what was new with 'fanoutctl unpublish': prod/web:1") {
@@ -50,15 +50,15 @@ func TestPromote_Fix(t *testing.T) { inWorld(t, testPromoteFix) }
 func testPromoteFix(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{tree["hq"], tree["hq"].admin}
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	for _, ref := range []string{"prod/web:1", "prod/api:1", "prod/api:2"} {
 		hq.push(ref)
-		tree["hq/gd"].state(ref, "held")
+		tree["hq/gd"].waitRefState(ref, "held")
 	}
-	hq.promote("r1", []string{"prod/web:1", "prod/api:1"}, same, "hq/gd")
-	hq.ends("r1", catalog.RolloutSucceeded)
+	hq.promote("r1", []string{"prod/web:1", "prod/api:1"}, sameRef, "hq/gd")
+	hq.waitEnded("r1", catalog.RolloutSucceeded)
 	hq.steer("r1", catalog.SteerRollback)
-	hq.ends("r1", catalog.RolloutRolledBack)
+	hq.waitEnded("r1", catalog.RolloutRolledBack)
 	for api, want := range map[string]int{"prod/api:1": 2, "prod/api:2": 0} {
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1", api}, DryRun: true})
 		if err != nil || len(r.GetRolledBack()) != want || strings.Contains(strings.Join(r.GetWarnings(), "\n"), "rolled back") != (want > 0) {
@@ -71,8 +71,8 @@ func testPromoteFix(t *testing.T) {
 	}
 	fixed, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/api:2"}})
 	must(t, err)
-	hq.ends(fixed.GetRollout().GetId(), catalog.RolloutSucceeded)
-	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{{
+	hq.waitEnded(fixed.GetRollout().GetId(), catalog.RolloutSucceeded)
+	hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{{
 		Name: "releases", Repositories: []string{"prod/**"}, Delivery: catalog.DeliveryStaged, RolledBack: catalog.RolledBackRefuse}}}}})
 	for api, accepted := range map[string]bool{"prod/api:1": false, "prod/api:2": true} {
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1", api}, DryRun: true})
@@ -89,8 +89,8 @@ func TestPromote_Versions(t *testing.T) { inWorld(t, testPromoteVersions) }
 func testPromoteVersions(t *testing.T) {
 	hq := newReleasing(t)
 	day := time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)
-	old := hq.built("app/web:1.9.3", "1.9.3", day.AddDate(0, 0, 9)) // a fix of an old version, built later
-	now := hq.built("app/web:stable", "2.0.0", day)
+	old := hq.pushVersion("app/web:1.9.3", "1.9.3", day.AddDate(0, 0, 9)) // a fix of an old version, built later
+	now := hq.pushVersion("app/web:stable", "2.0.0", day)
 	look := func(ref, as string) *adminv1.StartRolloutResponse {
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{ref}, As: as, DryRun: true})
 		if err != nil || len(r.GetVersions()) != 1 || len(r.GetVersions()[0].GetNow()) != 1 {
@@ -107,9 +107,9 @@ func testPromoteVersions(t *testing.T) {
 	if w := strings.Join(r.GetWarnings(), "\n"); !strings.Contains(w, "older images: app/web:stable from 2.0.0 to 1.9.3") {
 		t.Errorf("warnings: %s", w)
 	}
-	hq.stage("line/**")
-	hq.built("line/api:1.0", "1.0", day)
-	hq.built("line/api:1.1", "1.1", day.AddDate(0, 0, 1))
+	hq.setStagedPolicy("line/**")
+	hq.pushVersion("line/api:1.0", "1.0", day)
+	hq.pushVersion("line/api:1.1", "1.1", day.AddDate(0, 0, 1))
 	if r := look("line/api:1.0", "live"); r.GetVersions()[0].GetNow()[0].GetImage().GetDigest() != "" || len(r.GetWarnings()) > 0 {
 		t.Errorf("the first release, after two pushes: %v", r)
 	}
@@ -126,9 +126,9 @@ func testPromoteRefusedByGate(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := tree["hq"]
 	s := hq.admin
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	hq.push("prod/web:1")
-	tree["hq/gd"].state("prod/web:1", "held")
+	tree["hq/gd"].waitRefState("prod/web:1", "held")
 	for _, when := range []string{"before", "after"} {
 		req := &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1"}, Plan: []byte("apiVersion: fanout/v1\nkind: Plan\nmetadata: {name: p}\nspec:\n  waves:\n" +
 			"  - {name: first, groups: [hq], onFailure: abort, gates: {" + when + ": [approval: {}]}}\n  - {name: all, groups: ['**']}\n")}
@@ -165,15 +165,15 @@ func TestPromote_RolledBack(t *testing.T) { inWorld(t, testPromoteRolledBack) }
 func testPromoteRolledBack(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd", "hq/lab")
 	hq := releasing{tree["hq"], tree["hq"].admin}
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	hq.push("prod/web:1")
 	for _, group := range []string{"hq/gd", "hq/lab"} {
-		tree[group].state("prod/web:1", "held")
+		tree[group].waitRefState("prod/web:1", "held")
 	}
-	hq.promote("r1", []string{"prod/web:1"}, same, "hq/gd", "hq/lab")
-	hq.ends("r1", catalog.RolloutSucceeded)
+	hq.promote("r1", []string{"prod/web:1"}, sameRef, "hq/gd", "hq/lab")
+	hq.waitEnded("r1", catalog.RolloutSucceeded)
 	hq.steer("r1", catalog.SteerRollback)
-	hq.ends("r1", catalog.RolloutRolledBack)
+	hq.waitEnded("r1", catalog.RolloutRolledBack)
 	plans := hq.s.Planner
 	plans.Look = func(context.Context, string, catalog.Ref, string) (*adminv1.PublishResponse, error) {
 		return nil, status.Error(codes.DeadlineExceeded, "it hangs")
@@ -182,8 +182,8 @@ func testPromoteRolledBack(t *testing.T) {
 		!strings.Contains(err.Error(), "what was published before was rolled back by") || strings.Contains(err.Error(), "@sha256") {
 		t.Errorf("while the registry hangs: %v", err)
 	}
-	hq.promote("r2", []string{"prod/web:1"}, same, "hq/lab")
-	hq.ends("r2", catalog.RolloutSucceeded)
+	hq.promote("r2", []string{"prod/web:1"}, sameRef, "hq/lab")
+	hq.waitEnded("r2", catalog.RolloutSucceeded)
 	eventually(t, "where and why advise to push a fixed image", func() error {
 		where, err := hq.whereIs("prod/web:1")
 		if text := whereText(where); err != nil || !strings.Contains(text, "push a fixed image") || strings.Contains(text, "promote prod/web:1") {
@@ -210,16 +210,16 @@ func TestPromote_Unchanged(t *testing.T) { inWorld(t, testPromoteUnchanged) }
 func testPromoteUnchanged(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{tree["hq"], tree["hq"].admin}
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	for _, ref := range []string{"prod/cache:1", "prod/web:1", "prod/pay:1"} {
 		hq.push(ref)
-		tree["hq/gd"].state(ref, "held")
+		tree["hq/gd"].waitRefState(ref, "held")
 	}
 	start := func(refs ...string) *adminv1.StartRolloutResponse {
 		t.Helper()
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: refs})
 		must(t, err)
-		hq.ends(r.GetRollout().GetId(), catalog.RolloutSucceeded)
+		hq.waitEnded(r.GetRollout().GetId(), catalog.RolloutSucceeded)
 		return r
 	}
 	first := start("prod/cache:1")
@@ -244,7 +244,7 @@ func testPromoteUnchanged(t *testing.T) {
 	}
 	for _, id := range []string{shop.GetId(), bank.GetId(), first.GetRollout().GetId()} {
 		hq.steer(id, catalog.SteerRollback)
-		hq.ends(id, catalog.RolloutRolledBack)
+		hq.waitEnded(id, catalog.RolloutRolledBack)
 	}
 }
 
@@ -261,7 +261,7 @@ func testPromoteVersionsWithoutLabels(t *testing.T) {
 	first, err := hq.apply("2.4.1", "1", as)
 	must(t, err)
 	hq.steer(first.GetRollout().GetId(), catalog.SteerApprove)
-	hq.ends(first.GetRollout().GetId(), catalog.RolloutSucceeded)
+	hq.waitEnded(first.GetRollout().GetId(), catalog.RolloutSucceeded)
 	r, err := hq.apply("2.4.0", "0", func(r *adminv1.StartRolloutRequest) { as(r); r.DryRun = true })
 	if err != nil || len(r.GetVersions()) != 1 || len(r.GetVersions()[0].GetNow()) != 1 {
 		t.Fatalf("%v, %v", r, err)
@@ -278,10 +278,10 @@ func TestPromote_AheadOfWave(t *testing.T) { inWorld(t, testPromoteAheadOfWave) 
 func testPromoteAheadOfWave(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{tree["hq"], tree["hq"].admin}
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	push := func(ref string) {
 		hq.push(ref)
-		tree["hq/gd"].state(ref, "held")
+		tree["hq/gd"].waitRefState(ref, "held")
 	}
 	check := func(ref, as, first string, want bool) {
 		t.Helper()
@@ -296,8 +296,8 @@ func testPromoteAheadOfWave(t *testing.T) {
 	}
 	push("prod/web:live")
 	check("prod/web:live", "", "hq/gd", false)
-	hq.promote("r1", []string{"prod/web:live"}, same, "hq", "hq/gd")
-	hq.ends("r1", catalog.RolloutSucceeded)
+	hq.promote("r1", []string{"prod/web:live"}, sameRef, "hq", "hq/gd")
+	hq.waitEnded("r1", catalog.RolloutSucceeded)
 
 	push("prod/web:2")
 	check("prod/web:2", "live", "hq/gd", false)

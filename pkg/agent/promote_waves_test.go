@@ -65,10 +65,10 @@ func testPromoteThreeWaves(t *testing.T) {
 		spec{name: "gd-a", group: "hq/gd", fake: true}, spec{name: "sz-a", group: "hq/gd/sz", fake: true},
 		spec{name: "hn-a", group: "hq/hn", fake: true}, spec{name: "cs-a", group: "hq/hn/cs", fake: true})
 	hq, root := all["hq-a"], all["hq-b"]
-	hq.treeSays("sz-a", "synced")
-	hq.treeSays("cs-a", "synced")
-	hq.quiet(ref, hq.push(ref, image(1<<10, 2)))
-	hq.stage()
+	hq.waitSiteState("sz-a", "synced")
+	hq.waitSiteState("cs-a", "synced")
+	hq.waitDeliveredEverywhere(ref, hq.push(ref, image(1<<10, 2)))
+	hq.setStagedPolicy()
 	var moved sync.Map // the time by group
 	for _, name := range []string{"gd-a", "hn-a", "sz-a", "cs-a"} {
 		all[name].faulty.OnMove(func(tag, _ string) {
@@ -78,28 +78,28 @@ func testPromoteThreeWaves(t *testing.T) {
 		})
 	}
 	release := hq.push(ref, image(1<<10, 2))
-	root.shows(ref, release)
-	killRoot := func() { root.lead(); root.kill(); root.start() }
+	root.waitServes(ref, release)
+	killRoot := func() { root.becomeRoot(); root.kill(); root.start() }
 
-	root.lead()
+	root.becomeRoot()
 	p := hq.promote(ref, "", "{name: canary, groups: [hq/gd/sz], soak: 8s, onOffline: wait}",
 		"{name: provinces, groups: [hq/gd, hq/hn], maxConcurrent: 100%, onOffline: wait, gates: {after: [{approval: {}}]}}",
 		`{name: rest, groups: ["**"], maxConcurrent: 100%, onOffline: wait}`)
 	killRoot()
-	p.in("soaking", 0)
+	p.waitPhase("soaking", 0)
 	killRoot()
-	p.in("awaiting-approval", 1)
+	p.waitPhase("awaiting-approval", 1)
 	killRoot()
-	root.lead()
-	p.in("awaiting-approval", 1)
+	root.becomeRoot()
+	p.waitPhase("awaiting-approval", 1)
 	until(t, "hq-a knows the root", func() bool { return hq.agent.Node.Sync(t.Context()) == nil })
 	approved := time.Now()
 	p.steer("approve")
 	killRoot()
-	r := p.in("succeeded", 3)
+	r := p.waitPhase("succeeded", 3)
 
 	for _, s := range all {
-		s.shows(ref, release)
+		s.waitServes(ref, release)
 	}
 	opened := func(wave uint32) time.Time { return r.GetWaves()[wave].GetOpened().AsTime() }
 	for _, g := range r.GetGroups() {

@@ -41,7 +41,7 @@ func testProxyCacheIsNotRead(t *testing.T) {
 	img := registrytest.NewImage(2)
 	registrytest.Push(t, c, "cache/app", "1", img)
 	pushed("cache/app", img)
-	gd.state("cache/app:1", "failed", "proxy cache")
+	gd.waitRefState("cache/app:1", "failed", "proxy cache")
 	for _, l := range []*live{hq, gd} {
 		if err := sweep.New(l.sweeper.Deps).Sweep(t.Context(), true); err != nil {
 			t.Errorf("%s: %v", l.Config.Group, err)

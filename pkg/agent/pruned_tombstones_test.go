@@ -26,7 +26,7 @@ func testSitesReturnAfterThePrune(t *testing.T) {
 	for _, ref := range []string{"app/web:oldest", "app/web:stays", "app/web:deleted", "app/web:leaked", "db/pg:left"} {
 		digests[ref] = hq.push(ref, image(100, 1))
 		for _, s := range away {
-			s.shows(ref, digests[ref])
+			s.waitServes(ref, digests[ref])
 		}
 	}
 	own := sites["sz"].push("app/web:own", image(100, 1))
@@ -38,8 +38,8 @@ func testSitesReturnAfterThePrune(t *testing.T) {
 	hq.unpublish("db/pg:left")
 	hq.purge("app/web:leaked")
 	time.Sleep(time.Minute)
-	hq.record("app/web:deleted", "unknown")
-	sites["a"].record("app/web:deleted", "unknown")
+	hq.waitRecordState("app/web:deleted", "unknown")
+	sites["a"].waitRecordState("app/web:deleted", "unknown")
 
 	sites["sz"].settings = strings.Replace(sites["sz"].settings, ", db/**", "", 1)
 	for _, s := range away {
@@ -47,16 +47,16 @@ func testSitesReturnAfterThePrune(t *testing.T) {
 	}
 	for _, s := range away {
 		eventually(t, s.name+" removes the tags", func() error {
-			return errors.Join(s.gone("app/web:deleted"), s.gone("app/web:leaked"))
+			return errors.Join(s.checkGone("app/web:deleted"), s.checkGone("app/web:leaked"))
 		})
-		s.lacks("app/web", digests["app/web:leaked"])
-		s.shows("app/web:stays", digests["app/web:stays"])
-		s.shows("app/web:oldest", digests["app/web:oldest"])
-		hq.treeSays(s.name, "synced")
+		s.waitManifestsGone("app/web", digests["app/web:leaked"])
+		s.waitServes("app/web:stays", digests["app/web:stays"])
+		s.waitServes("app/web:oldest", digests["app/web:oldest"])
+		hq.waitSiteState(s.name, "synced")
 	}
-	sites["sz"].shows("db/pg:left", digests["db/pg:left"])
-	sites["sz"].shows("app/web:own", own)
-	sites["fs"].shows("app/web:deleted", hq.push("app/web:deleted", image(100, 1)))
+	sites["sz"].waitServes("db/pg:left", digests["db/pg:left"])
+	sites["sz"].waitServes("app/web:own", own)
+	sites["fs"].waitServes("app/web:deleted", hq.push("app/web:deleted", image(100, 1)))
 }
 
 // TestHeadquartersMemberReturnsAfterThePrune: the member does not publish again what was deleted while it was away. It lists
@@ -68,7 +68,7 @@ func TestHeadquartersMemberReturnsAfterThePrune(t *testing.T) {
 			spec{name: "w", group: "hq", timeouts: short, extra: witness})
 		hq, away := sites["a"], sites["b"]
 		for _, ref := range []string{"app/web:deleted", "app/web:replaced"} {
-			away.shows(ref, hq.push(ref, image(100, 1)))
+			away.waitServes(ref, hq.push(ref, image(100, 1)))
 		}
 		time.Sleep(time.Minute)
 		away.kill()
@@ -76,16 +76,16 @@ func TestHeadquartersMemberReturnsAfterThePrune(t *testing.T) {
 		hq.unpublish("app/web:deleted")
 		hq.unpublish("app/web:replaced")
 		time.Sleep(2 * time.Minute)
-		hq.record("app/web:deleted", "unknown")
+		hq.waitRecordState("app/web:deleted", "unknown")
 
 		replacement := away.push("app/web:replaced", image(100, 1))
 		away.start()
-		hq.shows("app/web:replaced", replacement)
+		hq.waitServes("app/web:replaced", replacement)
 		time.Sleep(10 * time.Minute)
-		hq.record("app/web:deleted", "unknown")
+		hq.waitRecordState("app/web:deleted", "unknown")
 		if n, _ := away.metric("fanout_existing_images"); n != 1 {
 			t.Errorf("the member lists %v old images, want 1", n)
 		}
-		hq.shows("app/web:deleted", away.push("app/web:deleted", image(100, 1)))
+		hq.waitServes("app/web:deleted", away.push("app/web:deleted", image(100, 1)))
 	})
 }

@@ -18,15 +18,15 @@ func TestExisting(t *testing.T) { inWorld(t, testExisting) }
 
 func testExisting(t *testing.T) {
 	direct := embeddedRegistry(t)
-	c := newCounting(t, direct)
-	c.put(t, "app/api", "1", note("1"))
-	c.put(t, "app/web", "1", note("1"))
-	c.put(t, "tools/lint", "1", note("1"))
-	m := newMaster(t, direct, "").start().ready()
-	m.leaves("app/api:1", "app/web:1", "tools/lint:1")
+	c := newCountingRegistry(t, direct)
+	c.put(t, "app/api", "1", annotatedIndex("1"))
+	c.put(t, "app/web", "1", annotatedIndex("1"))
+	c.put(t, "tools/lint", "1", annotatedIndex("1"))
+	m := newMaster(t, direct, "").start().waitReady()
+	m.waitOldImages("app/api:1", "app/web:1", "tools/lint:1")
 	shown := func() uint64 { return m.overview.Tree("").GetGroups()[0].GetMembers()[0].GetExistingImages() }
 	until(t, "the tree has the count", func() bool { return shown() == 3 })
-	must(t, says(fmt.Sprint(m.overview.Problems()), "existing-images:hq:hq-a"))
+	must(t, checkContains(fmt.Sprint(m.overview.Problems()), "existing-images:hq:hq-a"))
 	if since := m.overview.Tree("").GetGroups()[0].GetMembers()[0].GetExistingSince(); !since.IsValid() {
 		t.Error("the tree does not say since when they wait")
 	}
@@ -49,7 +49,7 @@ func testExisting(t *testing.T) {
 	if refs, err := m.listExisting(); err != nil || !slices.Equal(refs, []string{"app/web:1", "tools/lint:1"}) {
 		t.Errorf("after a publish listed are %v, %v", refs, err)
 	}
-	m.publishes("app/api:1")
-	m.leaves("app/web:1", "tools/lint:1")
+	m.waitPublished("app/api:1")
+	m.waitOldImages("app/web:1", "tools/lint:1")
 	until(t, "the tree has the new count", func() bool { return shown() == 2 })
 }

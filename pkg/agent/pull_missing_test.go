@@ -16,11 +16,11 @@ func testPullWhyMissing(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd",
 		extra: "subscribe: {repositories: [prod/**, app/**], tags: {exclude: ['*-arm']}}\nlimits: {download: 100kbps}\n"})
 	hq, gd := sites["hq-a"], sites["gd-a"]
-	hq.stage()
+	hq.setStagedPolicy()
 	for _, ref := range []string{"secret/web:1", "app/web:1-arm", "prod/web:1"} {
 		hq.push(ref, image(100, 1))
 	}
-	hq.where("prod/web:1", "gd-a", inState("held"))
+	hq.waitRefStatus("prod/web:1", "gd-a", inState("held"))
 	hq.push("app/web:1", image(4*mib, 1))
 	for ref, want := range map[string]string{
 		"secret/web:1":  "gd-a is not subscribed to a repository of this name",
@@ -39,7 +39,7 @@ func testPullWhyMissing(t *testing.T) {
 				strings.Contains(text, "fanout site") != (want != "") {
 				return errors.New(text)
 			}
-			return says(text, want)
+			return checkContains(text, want)
 		})
 	}
 }
@@ -52,16 +52,16 @@ func TestPull_BlamesKeepOnlyForWhatItLeavesOut(t *testing.T) {
 			_, err := city.registry.Manifest(t.Context(), repo, tag)
 			return fmt.Sprint(err)
 		}
-		city.shows("app/web:1", hq.build("app/web", "1"))
+		city.waitServes("app/web:1", hq.pushBuilds("app/web", "1"))
 		for _, text := range []string{reason("app/web", "lates"), reason("pap/web", "1")} {
 			if strings.Contains(text, "fanout site") {
 				t.Errorf("a mistyped name has the reason %q", text)
 			}
 		}
 
-		hq.build("app/web", "2", "3")
-		city.loses("app/web:1")
-		must(t, says(reason("app/web", "1"), "not among the newest"))
-		must(t, says(reason("app/web", "lates"), "has no record of this tag"))
+		hq.pushBuilds("app/web", "2", "3")
+		city.waitGone("app/web:1")
+		must(t, checkContains(reason("app/web", "1"), "not among the newest"))
+		must(t, checkContains(reason("app/web", "lates"), "has no record of this tag"))
 	})
 }

@@ -26,7 +26,7 @@ func testVulnerableImageIsReplaced(t *testing.T) {
 			}
 			return nil
 		})
-		h.gd.state(ref, state)
+		h.gd.waitRefState(ref, state)
 	}
 	shows(h.hq.push(ref), "")
 	h.harbor.SetProject("team", harbortest.Project{Vulnerable: []string{"*"}}) // also the next one, until it is scanned
@@ -34,8 +34,8 @@ func testVulnerableImageIsReplaced(t *testing.T) {
 	if w := h.hq.why(ref, "s1"); w.GetState() != "failed" {
 		t.Errorf("why reports %v", w)
 	}
-	_, rec := h.hq.desired.Record(at(ref))
-	if _, err := h.hq.publisher.Unpublish(t.Context(), at(ref), rec, "", "user/li"); err != nil {
+	_, rec := h.hq.desired.Record(refOf(ref))
+	if _, err := h.hq.publisher.Unpublish(t.Context(), refOf(ref), rec, "", "user/li"); err != nil {
 		t.Fatal(err)
 	}
 	shows("", "")

@@ -25,7 +25,7 @@ func purgeIs(state string, words ...string) func(view.Site) error {
 		if w.Purge != state {
 			return fmt.Errorf("the purge is not %s", state)
 		}
-		return says(w.Reason, words...)
+		return checkContains(w.Reason, words...)
 	}
 }
 
@@ -45,8 +45,8 @@ func TestPurge(t *testing.T) {
 			hq.push("app/web:"+img.Manifest.Digest, img)
 		}
 		leaked := hq.push("app/web:1", index)
-		hq.quiet("app/web:1", leaked)
-		if !gd.spooled(secret) {
+		hq.waitDeliveredEverywhere("app/web:1", leaked)
+		if !gd.hasSpooled(secret) {
 			t.Fatal("the layer did not pass through the spool")
 		}
 		_, err := gd.admin.SetFreeze(t.Context(), &adminv1.SetFreezeRequest{Reason: "fair", Until: timestamppb.New(time.Now().Add(time.Hour))})
@@ -56,30 +56,30 @@ func TestPurge(t *testing.T) {
 		if r := hq.purge("app/web:1"); !slices.Equal(r.GetPurged(), []string{leaked}) || len(r.GetKeptBy()) > 0 {
 			t.Fatalf("purged %v", r)
 		}
-		hq.where("app/web:1", "gd", purgeIs(view.PurgeAwaitsGC))
-		hq.whySays("app/web:1", "gd", "its layers are still at gd", "run the garbage collection")
-		hq.where("app/web:1", "sz", purgeIs(view.PurgeWaits))
-		hq.whySays("app/web:1", "sz", "still at sz")
-		if _, err := hq.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: "app/web:1"}); err == nil || says(err.Error(), "purged") != nil {
+		hq.waitRefStatus("app/web:1", "gd", purgeIs(view.PurgeAwaitsGC))
+		hq.requireWhy("app/web:1", "gd", "its layers are still at gd", "run the garbage collection")
+		hq.waitRefStatus("app/web:1", "sz", purgeIs(view.PurgeWaits))
+		hq.requireWhy("app/web:1", "sz", "still at sz")
+		if _, err := hq.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: "app/web:1"}); err == nil || checkContains(err.Error(), "purged") != nil {
 			t.Errorf("undo: %v", err)
 		}
 		fixed := hq.push("app/web:1", registrytest.NewImage(3, base))
-		hq.where("app/web:1", "hq", func(w view.Site) error { return says(w.Digest, fixed) })
+		hq.waitRefStatus("app/web:1", "hq", func(w view.Site) error { return checkContains(w.Digest, fixed) })
 		sz.start()
 
 		for _, s := range sites {
-			hq.where(catalog.PinRef("app/web", leaked).String(), s.name, purgeIs(view.Purged))
-			hq.whySays("app/web@"+leaked, s.name, "nothing of it is left")
-			s.lacks("app/web", leaked, leaky.Manifest.Digest, sbom.Manifest.Digest)
+			hq.waitRefStatus(catalog.PinRef("app/web", leaked).String(), s.name, purgeIs(view.Purged))
+			hq.requireWhy("app/web@"+leaked, s.name, "nothing of it is left")
+			s.waitManifestsGone("app/web", leaked, leaky.Manifest.Digest, sbom.Manifest.Digest)
 			if _, err := s.registry.StatBlob(t.Context(), "app/web", registry.DigestOf(secret)); !errors.Is(err, registry.ErrNotFound) {
 				t.Errorf("%s has the layer: %v", s.name, err)
 			}
-			if s.spooled(secret) {
+			if s.hasSpooled(secret) {
 				t.Errorf("the spool of %s has the layer", s.name)
 			}
-			s.shows("app/web:0", other)
+			s.waitServes("app/web:0", other)
 		}
-		if !gd.spooled(base) {
+		if !gd.hasSpooled(base) {
 			t.Error("a layer that other images need has left the spool")
 		}
 	})
@@ -94,39 +94,39 @@ func TestPurge_Obstacles(t *testing.T) {
 		img := image(1000, 1)
 		leaked := img.Manifest.Digest
 		for _, ref := range []string{"app/web:1", "app/web:latest", "app/copy:1"} {
-			hq.quiet(ref, hq.push(ref, img))
+			hq.waitDeliveredEverywhere(ref, hq.push(ref, img))
 		}
 		r := hq.purge("app/web:1")
 		if !slices.Equal(r.GetKeptBy(), []string{"app/web:latest"}) || !slices.Equal(r.GetElsewhere(), []string{"app/copy:1"}) {
 			t.Fatalf("purged %v", r)
 		}
-		hq.where("app/web:1", "gd", purgeIs(view.PurgeKept))
-		hq.whySays("app/web:1", "gd", "still at gd", "another tag or a pin has it", "app/web:latest")
-		gd.shows("app/web:latest", leaked)
-		w, err := ask[view.Where](hq, "where?ref=app/web:1")
-		must(t, errors.Join(err, says(strings.Join(w.Notes, "\n"), "NOT removed", "fanoutctl unpublish app/web:latest --purge")))
+		hq.waitRefStatus("app/web:1", "gd", purgeIs(view.PurgeKept))
+		hq.requireWhy("app/web:1", "gd", "still at gd", "another tag or a pin has it", "app/web:latest")
+		gd.waitServes("app/web:latest", leaked)
+		w, err := getDocument[view.Where](hq, "where?ref=app/web:1")
+		must(t, errors.Join(err, checkContains(strings.Join(w.Notes, "\n"), "NOT removed", "fanoutctl unpublish app/web:latest --purge")))
 
 		gd.push("app/web:mine", img)
-		hq.quiet("app/web:latest", hq.push("app/web:latest", image(1000, 1)))
-		hq.lacks("app/web", leaked)
-		hq.where("app/web:1", "gd", purgeIs(view.PurgeRefused, "app/web:mine"))
-		hq.whySays("app/web:1", "gd", "still at gd", "app/web:mine", "delete these tags")
-		hq.treeSays("gd", "degraded", "a purged image is still here")
+		hq.waitDeliveredEverywhere("app/web:latest", hq.push("app/web:latest", image(1000, 1)))
+		hq.waitManifestsGone("app/web", leaked)
+		hq.waitRefStatus("app/web:1", "gd", purgeIs(view.PurgeRefused, "app/web:mine"))
+		hq.requireWhy("app/web:1", "gd", "still at gd", "app/web:mine", "delete these tags")
+		hq.waitSiteState("gd", "degraded", "a purged image is still here")
 
 		must(t, gd.registry.DeleteTag(t.Context(), "app/web", "mine"))
 		gd.faulty.Turn(func(k *harbortest.Knobs) { k.ReadOnly = true })
-		hq.where("app/web:1", "gd", purgeIs(view.PurgeRefused, "read-only"))
+		hq.waitRefStatus("app/web:1", "gd", purgeIs(view.PurgeRefused, "read-only"))
 		gd.faulty.Turn(func(k *harbortest.Knobs) { k.ReadOnly = false })
-		hq.where("app/web:1", "gd", inState("delivered"))
-		gd.shows("app/copy:1", leaked)
+		hq.waitRefStatus("app/web:1", "gd", inState("delivered"))
+		gd.waitServes("app/copy:1", leaked)
 
 		gd.push("app/web:1", img) // as from a backup
-		gd.lacks("app/web", leaked)
+		gd.waitManifestsGone("app/web", leaked)
 
 		hq.push("app/web:1", img) // on purpose
-		hq.quiet("app/web:1", leaked)
+		hq.waitDeliveredEverywhere("app/web:1", leaked)
 		time.Sleep(time.Minute)
-		gd.shows("app/web:1", leaked)
+		gd.waitServes("app/web:1", leaked)
 	})
 }
 
@@ -138,29 +138,29 @@ func TestPurge_ByDigest(t *testing.T) {
 		secret := registrytest.Bytes(1, 4*mib)
 		leaked := hq.push("app/web:1", registrytest.NewImage(1, secret))
 		eventually(t, "the transfer has begun", func() error {
-			if !gd.spooled(secret) {
+			if !gd.hasSpooled(secret) {
 				return os.ErrNotExist
 			}
 			return nil
 		})
 		fixed := hq.push("app/web:1", image(1000, 1))
-		hq.where("app/web:1", "hq", func(w view.Site) error { return says(w.Digest, fixed) })
+		hq.waitRefStatus("app/web:1", "hq", func(w view.Site) error { return checkContains(w.Digest, fixed) })
 
 		typo := &adminv1.PurgeRequest{Ref: catalog.PinRef("app/web", registry.DigestOf(nil)).String()}
-		if _, err := hq.admin.Purge(t.Context(), typo); err == nil || says(err.Error(), "check the digest") != nil {
+		if _, err := hq.admin.Purge(t.Context(), typo); err == nil || checkContains(err.Error(), "check the digest") != nil {
 			t.Errorf("an unknown digest: %v", err)
 		}
 		began, pin := time.Now(), catalog.PinRef("app/web", leaked).String()
 		if r := hq.purge(pin); r.GetDeletion().GetRef() != "app/web@"+leaked || r.GetDeletion().GetAlready() {
 			t.Errorf("purged %v", r)
 		}
-		hq.where(pin, "gd", func(w view.Site) error { return says(w.State, "delivered") })
-		if gd.spooled(secret) || time.Since(began) > 20*time.Second {
-			t.Errorf("after %s, the spool has the layer: %t", time.Since(began), gd.spooled(secret))
+		hq.waitRefStatus(pin, "gd", func(w view.Site) error { return checkContains(w.State, "delivered") })
+		if gd.hasSpooled(secret) || time.Since(began) > 20*time.Second {
+			t.Errorf("after %s, the spool has the layer: %t", time.Since(began), gd.hasSpooled(secret))
 		}
-		gd.shows("app/web:1", fixed)
-		hq.lacks("app/web", leaked)
-		gd.lacks("app/web", leaked)
+		gd.waitServes("app/web:1", fixed)
+		hq.waitManifestsGone("app/web", leaked)
+		gd.waitManifestsGone("app/web", leaked)
 		if !hq.purge(pin).GetDeletion().GetAlready() {
 			t.Error("the second purge changed something")
 		}
@@ -173,15 +173,15 @@ func TestPurge_EndsWithASlowClock(t *testing.T) {
 		hq := start(t, spec{name: "hq", group: "hq", own: true})["hq"]
 		img := image(1000, 1)
 		digest := hq.push("app/web:1", img)
-		hq.quiet("app/web:1", digest)
+		hq.waitDeliveredEverywhere("app/web:1", digest)
 		hq.purge("app/web:1")
-		hq.where("app/web:1", "hq", purgeIs(view.PurgeAwaitsGC))
+		hq.waitRefStatus("app/web:1", "hq", purgeIs(view.PurgeAwaitsGC))
 
 		hq.host.SetClock(-time.Hour)
-		hq.quiet("app/web:1", hq.push("app/web:1", img))
-		hq.quiet("app/web:1", hq.push("app/web:1", image(1000, 1)))
+		hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", img))
+		hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", image(1000, 1)))
 		time.Sleep(10 * time.Second)
-		hq.intact("app/web", digest)
+		hq.requireIntact("app/web", digest)
 	})
 }
 
@@ -195,7 +195,7 @@ func TestPurge_SharedPart(t *testing.T) {
 			attestation := image(100, 1)
 			hq.push("app/web:"+attestation.Manifest.Digest, attestation)
 			digest := hq.push(ref, registrytest.Image{Manifest: registrytest.NewIndex(leaky.Manifest, attestation.Manifest)})
-			hq.quiet(ref, digest)
+			hq.waitDeliveredEverywhere(ref, digest)
 			return digest
 		}
 		untagged, purged, other := build("app/web:1"), build("app/web:1"), build("app/web:2")
@@ -206,29 +206,29 @@ func TestPurge_SharedPart(t *testing.T) {
 				return named && harbortest.On(http.MethodDelete, secret)(r)
 			}})
 		r := view.PurgeOf(hq.purge("app/web:1"))
-		if err := says(r.Text(view.Style{}), secret, "are removed", "unpublish app/web:2 --purge"); err != nil || len(r.KeptBy) > 0 {
+		if err := checkContains(r.Text(view.Style{}), secret, "are removed", "unpublish app/web:2 --purge"); err != nil || len(r.KeptBy) > 0 {
 			t.Errorf("kept by %v: %v", r.KeptBy, err)
 		}
 		for _, s := range sites {
-			hq.where("app/web:1", s.name, purgeIs(view.PurgeKept, "app/web:2"))
-			s.lacks("app/web", purged)
-			hq.treeSays(s.name, "synced")
-			hq.whySays("app/web:1", s.name, "the image is deleted, except")
+			hq.waitRefStatus("app/web:1", s.name, purgeIs(view.PurgeKept, "app/web:2"))
+			s.waitManifestsGone("app/web", purged)
+			hq.waitSiteState(s.name, "synced")
+			hq.requireWhy("app/web:1", s.name, "the image is deleted, except")
 		}
-		hq.whySays("app/web:1", "gd", "purge", "app/web:2")
+		hq.requireWhy("app/web:1", "gd", "purge", "app/web:2")
 
 		hq.unpublish("app/web:2") // an undo would bring the part back
-		hq.where("app/web:1", "hq", purgeIs(view.PurgeRefused, "app/web@"+other))
+		hq.waitRefStatus("app/web:1", "hq", purgeIs(view.PurgeRefused, "app/web@"+other))
 		hq.purge("app/web:2")
-		hq.where("app/web:1", "gd", purgeIs(view.PurgeRefused, "app/web@"+untagged))
-		hq.whySays("app/web:1", "gd", "--purge")
+		hq.waitRefStatus("app/web:1", "gd", purgeIs(view.PurgeRefused, "app/web@"+untagged))
+		hq.requireWhy("app/web:1", "gd", "--purge")
 		if _, ok := gd.faulty.Content("app/web", untagged); !ok {
 			t.Error("the older index was removed unasked")
 		}
 		hq.purge(catalog.PinRef("app/web", untagged).String())
 		for _, s := range sites {
-			hq.where("app/web:1", s.name, inState("delivered"))
-			s.lacks("app/web", secret)
+			hq.waitRefStatus("app/web:1", s.name, inState("delivered"))
+			s.waitManifestsGone("app/web", secret)
 		}
 	})
 }
@@ -241,9 +241,9 @@ func TestPurge_PartElsewhere(t *testing.T) {
 			other := image(100, 1)
 			hq.push(repo+":"+part.Manifest.Digest, part)
 			hq.push(repo+":"+other.Manifest.Digest, other)
-			hq.quiet(repo+":1", hq.push(repo+":1", registrytest.Image{Manifest: registrytest.NewIndex(part.Manifest, other.Manifest)}))
+			hq.waitDeliveredEverywhere(repo+":1", hq.push(repo+":1", registrytest.Image{Manifest: registrytest.NewIndex(part.Manifest, other.Manifest)}))
 		}
-		hq.quiet("app/single:1", hq.push("app/single:1", leaky))
+		hq.waitDeliveredEverywhere("app/single:1", hq.push("app/single:1", leaky))
 		for _, c := range [][]string{{"app/web:1", "app/multi:1", "app/single:1"}, {"app/single:1", "app/multi:1"}} {
 			if r := hq.purge(c[0]); !slices.Equal(r.GetElsewhere(), c[1:]) {
 				t.Errorf("the purge of %s names %v, want %v", c[0], r.GetElsewhere(), c[1:])

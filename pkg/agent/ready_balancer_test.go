@@ -19,15 +19,15 @@ func TestBalancer_ReturningMaster(t *testing.T) {
 			inWorld(t, func(t *testing.T) {
 				a, b, all := startBalancedMasters(t)
 				end := begin(a, b, all["hq-w"])
-				b.staysOffered(balancerLease) // also during the election
+				b.requireStaysOffered(balancerLease) // also during the election
 				a.waitWithdrawn(time.Second)
-				b.staysOffered(status.OfflineAfter)
+				b.requireStaysOffered(status.OfflineAfter)
 				b.linkTo(a).Shape(32<<10, time.Millisecond)
 				missed := map[string]string{}
 				for _, tag := range []string{"2", "live"} {
 					missed[tag] = b.push("app/web:"+tag, image(mib/2, 1))
 				}
-				b.staysOffered(5 * time.Second)
+				b.requireStaysOffered(5 * time.Second)
 
 				end()
 				a.waitOffered()
@@ -45,8 +45,8 @@ func TestBalancer_WipedRegistry(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		a, b, _ := startBalancedMasters(t)
 		digest := a.push("app/web:2", image(mib/2, 1))
-		b.shows("app/web:2", digest)
-		b.staysOffered(time.Minute)
+		b.waitServes("app/web:2", digest)
+		b.requireStaysOffered(time.Minute)
 		repair := b.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodPut, "/app/web/"), Status: 500})
 		b.faulty.Wipe()
 		b.waitWithdrawn(time.Minute)
@@ -56,7 +56,7 @@ func TestBalancer_WipedRegistry(t *testing.T) {
 		}
 		repair()
 		b.waitOffered()
-		b.intact("app/web", digest)
+		b.requireIntact("app/web", digest)
 	})
 }
 
@@ -66,19 +66,19 @@ func TestBalancer_OrdinaryPushes(t *testing.T) {
 		a, b, _ := startBalancedMasters(t)
 		a.linkTo(b).Shape(64<<10, time.Millisecond)
 		a.push("app/web:2", image(mib, 1))
-		b.staysOffered(30 * time.Second)
+		b.requireStaysOffered(30 * time.Second)
 
 		b.kill()
 		missed := a.push("app/web:3", image(mib/2, 1))
-		a.staysOffered(status.OfflineAfter)
+		a.requireStaysOffered(status.OfflineAfter)
 		b.start()
-		b.ready()
+		b.waitReady()
 		b.waitWithdrawn(time.Second)
 		time.Sleep(3 * time.Second)
 		a.push("app/model:1", image(8*mib, 1))
 		b.waitOffered()
-		b.intact("app/web", missed)
-		must(t, b.gone("app/model:1"))
+		b.requireIntact("app/web", missed)
+		must(t, b.checkGone("app/model:1"))
 	})
 }
 
@@ -90,7 +90,7 @@ func TestBalancer_ImageThatIsNeverStored(t *testing.T) {
 				a, b, _ := startBalancedMasters(t)
 				b.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodPut, "/app/odd/manifests/"), Status: code})
 				a.push("app/odd:1", image(1<<10, 1))
-				b.staysOffered(30 * time.Second)
+				b.requireStaysOffered(30 * time.Second)
 
 				b.kill()
 				b.start()
@@ -99,7 +99,7 @@ func TestBalancer_ImageThatIsNeverStored(t *testing.T) {
 				if took := time.Since(began); took > limit {
 					t.Errorf("hq-b was offered after %s", took)
 				}
-				b.staysOffered(10 * time.Second)
+				b.requireStaysOffered(10 * time.Second)
 			})
 		})
 	}
@@ -113,19 +113,19 @@ func TestBalancer_BothBehind(t *testing.T) {
 		a.linkTo(b).Shape(32<<10, time.Millisecond)
 		b.faulty.Stop()
 		a.push("app/web:a", image(4*mib, 1))
-		a.staysOffered(status.OfflineAfter)
+		a.requireStaysOffered(status.OfflineAfter)
 		a.faulty.Stop()
 		b.faulty.Start()
 		b.waitOffered()
 		b.push("app/web:b", image(4*mib, 1))
-		b.staysOffered(status.OfflineAfter)
+		b.requireStaysOffered(status.OfflineAfter)
 		a.faulty.Start()
-		b.staysOffered(time.Minute)
-		must(t, errors.Join(a.gone("app/web:b"), b.gone("app/web:a")))
+		b.requireStaysOffered(time.Minute)
+		must(t, errors.Join(a.checkGone("app/web:b"), b.checkGone("app/web:a")))
 
 		a.setReadOnly(true)
 		b.setReadOnly(true)
-		b.staysOffered(30 * time.Second)
+		b.requireStaysOffered(30 * time.Second)
 	})
 }
 
@@ -138,7 +138,7 @@ func TestBalancer_RegistryRefusesAllPushes(t *testing.T) {
 		b.waitWithdrawn(10*time.Second, "read-only")
 		repair()
 		b.waitOffered()
-		b.intact("app/web", digest)
+		b.requireIntact("app/web", digest)
 	})
 }
 
@@ -149,9 +149,9 @@ func TestBalancer_OtherAgentRestarts(t *testing.T) {
 		a.linkTo(b).Shape(32<<10, time.Millisecond)
 		b.kill()
 		a.push("app/web:live", image(4*mib, 1))
-		a.staysOffered(status.OfflineAfter)
+		a.requireStaysOffered(status.OfflineAfter)
 		b.start()
-		b.ready()
+		b.waitReady()
 		for _, step := range []func(){a.stop, a.start} {
 			step()
 			for range 10 {
@@ -175,6 +175,6 @@ func TestBalancer_UnnoticedRestore(t *testing.T) {
 		_, err := h.b.admin.RestoreDeletions(t.Context(), &adminv1.RestoreDeletionsRequest{All: true})
 		must(t, err)
 		h.a.waitOffered()
-		h.a.intact("shop/web", digest)
+		h.a.requireIntact("shop/web", digest)
 	})
 }

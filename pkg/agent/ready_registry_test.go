@@ -13,7 +13,7 @@ func startCityOfThree(t *testing.T) (hq, a, b, c *site) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "sz-a", group: "hq/sz", supervised: true},
 		spec{name: "sz-b", group: "hq/sz", supervised: true}, spec{name: "sz-c", group: "hq/sz", supervised: true})
 	for _, name := range []string{"hq-a", "sz-a", "sz-b", "sz-c"} {
-		sites[name].offersRegistry()
+		sites[name].waitRegistryOffered()
 	}
 	return sites["hq-a"], sites["sz-a"], sites["sz-b"], sites["sz-c"]
 }
@@ -38,13 +38,13 @@ func testRegistryReadinessWithoutLeader(t *testing.T) {
 
 	a.kill()
 	a.start()
-	a.hidesRegistry(rejoinTime - time.Second)
-	a.offersRegistry()
+	a.requireRegistryHidden(rejoinTime - time.Second)
+	a.waitRegistryOffered()
 
 	a.restartWith("dataDir:", "sweep: {interval: 7m}\ndataDir:")
-	a.hidesRegistry(10 * rejoinTime)
+	a.requireRegistryHidden(10 * rejoinTime)
 	b.start()
-	a.offersRegistry()
+	a.waitRegistryOffered()
 }
 
 // TestRegistryReadiness_EmptyMember: a member that has lost its disk is offered only when it has the images again.
@@ -54,7 +54,7 @@ func testRegistryReadinessEmptyMember(t *testing.T) {
 	hq, a, b, c := startCityOfThree(t)
 	digest := hq.push("app/web:1", image(1<<20, 2))
 	for _, s := range []*site{a, b, c} {
-		s.shows("app/web:1", digest)
+		s.waitServes("app/web:1", digest)
 	}
 	c.kill()
 	must(t, os.RemoveAll(filepath.Join(c.dir, "data")))
@@ -62,10 +62,10 @@ func testRegistryReadinessEmptyMember(t *testing.T) {
 		other.linkTo(c).Shape(8<<10, time.Millisecond)
 	}
 	c.start()
-	c.ready()
-	c.hidesRegistry(2 * rejoinTime)
-	c.offersRegistry()
-	c.intact("app/web", digest)
+	c.waitReady()
+	c.requireRegistryHidden(2 * rejoinTime)
+	c.waitRegistryOffered()
+	c.requireIntact("app/web", digest)
 }
 
 func TestMemberAhead(t *testing.T) {

@@ -28,10 +28,10 @@ func testPreflightAsksTheSites(t *testing.T) {
 	tree := runTree(t, map[string]*gate{"hq/gd/sz": szReg}, "hq", "hq/gd", "hq/gd/sz")
 	hq, sz := tree["hq"], tree["hq/gd/sz"]
 	hq.push("app/web:1")
-	sz.state("app/web:1", "")
-	raw, rec := hq.desired.Record(at("app/web:1"))
+	sz.waitRefState("app/web:1", "")
+	raw, rec := hq.desired.Record(refOf("app/web:1"))
 	eventually(t, "all sites have reported to headquarters", func() error {
-		sites := hq.overview.Where(at("app/web:1"), raw).GetSites()
+		sites := hq.overview.Where(refOf("app/web:1"), raw).GetSites()
 		for _, s := range sites {
 			if s.GetState() != "delivered" {
 				return fmt.Errorf("%s: %s", s.GetGroup(), s.GetState())
@@ -73,7 +73,7 @@ func testPreflightAsksTheSites(t *testing.T) {
 			}
 		}
 	}
-	szReg.refuses(func(r *http.Request) bool { return r.URL.Path == "/v2/" })
+	szReg.refuseRequests(func(r *http.Request) bool { return r.URL.Path == "/v2/" })
 	all := look()
 	if c := checkNamed(all["hq/gd/sz"].GetChecks(), "registry"); c.GetState() != diagnose.CheckFail ||
 		!strings.Contains(c.GetError(), "403") || c.GetDetail() == "" || c.GetMend() == "" {

@@ -26,38 +26,38 @@ func TestRefusal_Push(t *testing.T) {
 			inWorld(t, func(t *testing.T) {
 				hq, gd, all := withPullRules(t, spec{name: "sz-a", group: "hq/gd/sz"})
 				img := image(1<<10, 1)
-				gd.refuses(hq.pushByDigest("prod/web", img))
+				gd.refusePulls(hq.pushByDigest("prod/web", img))
 				digest := img.Manifest.Digest
 				if part == "image" {
 					hq.push(liveRef, img)
 				} else {
 					digest = hq.pushIndex("prod/web", "live", img.Manifest)
 				}
-				hq.where(liveRef, "sz-a", inState("delivered"))
+				hq.waitRefStatus(liveRef, "sz-a", inState("delivered"))
 				if got := all["sz-a"].digestOf(liveRef); got != digest {
 					t.Errorf("the city shows %s, want %s", got, digest)
 				}
-				hq.where(liveRef, "gd-a", inState("failed", "2 vulnerabilities"))
-				hq.treeSays("gd-a", "degraded", forbids, "2 vulnerabilities")
-				hq.whySays(liveRef, "gd-a", forbids, "scan, sign or fix")
-				gd.doctorSays("pulls", "fail", liveRef, forbids)
-				hq.doctorSays("pulls at gd-a", "warn", forbids)
-				must(t, says(fmt.Sprint(hq.differences(&adminv1.VerifyRequest{Site: "gd-a"})), forbids))
+				hq.waitRefStatus(liveRef, "gd-a", inState("failed", "2 vulnerabilities"))
+				hq.waitSiteState("gd-a", "degraded", forbids, "2 vulnerabilities")
+				hq.requireWhy(liveRef, "gd-a", forbids, "scan, sign or fix")
+				gd.waitDoctorCheck("pulls", "fail", liveRef, forbids)
+				hq.waitDoctorCheck("pulls at gd-a", "warn", forbids)
+				must(t, checkContains(fmt.Sprint(hq.differences(&adminv1.VerifyRequest{Site: "gd-a"})), forbids))
 
 				gd.kill()
 				remove := gd.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodHead, "/manifests/live"), Hang: true})
 				gd.start()
 				time.Sleep(10 * time.Second)
-				hq.where(liveRef, "gd-a", func(w view.Site) error {
+				hq.waitRefStatus(liveRef, "gd-a", func(w view.Site) error {
 					if w.State == "delivered" {
 						t.Errorf("after a restart: %+v", w)
 					}
 					return nil
 				})
 				remove()
-				gd.refuses()
-				hq.where(liveRef, "gd-a", inState("delivered"))
-				hq.treeSays("gd-a", "synced")
+				gd.refusePulls()
+				hq.waitRefStatus(liveRef, "gd-a", inState("delivered"))
+				hq.waitSiteState("gd-a", "synced")
 				if n := gd.faulty.Pulls(); n > 0 {
 					t.Errorf("the checks count as %d pulls", n)
 				}
@@ -70,13 +70,13 @@ func TestRefusal_Push(t *testing.T) {
 func TestRefusal_Later(t *testing.T) {
 	for name, find := range map[string]func(hq *site){
 		"where": func(hq *site) {
-			doc, err := ask[view.Where](hq, "where?ref="+liveRef)
-			must(hq.t, errors.Join(err, says(fmt.Sprintf("%+v", doc.Sites), "failed", forbids)))
+			doc, err := getDocument[view.Where](hq, "where?ref="+liveRef)
+			must(hq.t, errors.Join(err, checkContains(fmt.Sprintf("%+v", doc.Sites), "failed", forbids)))
 		},
-		"why": func(hq *site) { hq.whySays(liveRef, "gd-a", "is not at gd-a", forbids) },
+		"why": func(hq *site) { hq.requireWhy(liveRef, "gd-a", "is not at gd-a", forbids) },
 		"verify": func(hq *site) {
 			found := fmt.Sprint(hq.differences(&adminv1.VerifyRequest{Site: "gd-a", Repair: true}))
-			if must(hq.t, says(found, forbids)); strings.Contains(found, "remove the file") {
+			if must(hq.t, checkContains(found, forbids)); strings.Contains(found, "remove the file") {
 				hq.t.Errorf("the refusal counts as damage: %s", found)
 			}
 		},
@@ -85,11 +85,11 @@ func TestRefusal_Later(t *testing.T) {
 			inWorld(t, func(t *testing.T) {
 				hq, gd, _ := withPullRules(t)
 				digest := hq.push(liveRef, image(1<<10, 1))
-				hq.quiet(liveRef, digest)
+				hq.waitDeliveredEverywhere(liveRef, digest)
 				time.Sleep(6 * time.Minute) // the sweeps no longer ask for a new tag
-				gd.refuses(digest)
+				gd.refusePulls(digest)
 				find(hq)
-				hq.treeSays("gd-a", "degraded", forbids)
+				hq.waitSiteState("gd-a", "degraded", forbids)
 			})
 		})
 	}
@@ -101,41 +101,41 @@ func TestRefusal_Rollout(t *testing.T) { inWorld(t, testRefusalRollout) }
 func testRefusalRollout(t *testing.T) {
 	hq, gd, _ := withPullRules(t)
 	web, api := hq.push(liveRef, image(1<<10, 1)), hq.push(otherRef, image(1<<10, 2))
-	hq.quiet(liveRef, web)
-	hq.quiet(otherRef, api)
-	hq.stage()
+	hq.waitDeliveredEverywhere(liveRef, web)
+	hq.waitDeliveredEverywhere(otherRef, api)
+	hq.setStagedPolicy()
 	platform := image(1<<10, 3)
-	gd.refuses(hq.pushByDigest("prod/web", platform))
+	gd.refusePulls(hq.pushByDigest("prod/web", platform))
 	nextWeb, nextAPI := hq.pushIndex("prod/web", "live", platform.Manifest), hq.push(otherRef, image(1<<10, 4))
-	hq.where(liveRef, "gd-a", inState("held"))
-	hq.where(otherRef, "gd-a", inState("held"))
+	hq.waitRefStatus(liveRef, "gd-a", inState("held"))
+	hq.waitRefStatus(otherRef, "gd-a", inState("held"))
 	started, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{liveRef, otherRef}})
 	must(t, err)
 	p := startedRollout{hq, started.GetRollout().GetId()}
-	p.names(forbids, liveRef, "2 vulnerabilities")
+	p.waitGroupReason(forbids, liveRef, "2 vulnerabilities")
 	gd.faulty.Requests()
-	gd.stays(liveRef, web)
-	gd.stays(otherRef, api)
+	gd.requireTagStays(liveRef, web)
+	gd.requireTagStays(otherRef, api)
 	for _, r := range gd.faulty.Requests() {
 		if r.Method == http.MethodPut && strings.HasPrefix(r.Path, "/v2/prod/") && strings.Contains(r.Path, "/manifests/") {
 			t.Fatalf("%s is put again, which would restart its scan", r.Path)
 		}
 	}
-	hq.where(liveRef, "gd-a", inState("waiting", forbids+" prod/web@"+digests.Short(nextWeb), liveRef+" stays as it is"))
-	hq.treeSays("gd-a", "syncing", forbids)
-	must(t, says(fmt.Sprint(hq.differences(&adminv1.VerifyRequest{Site: "gd-a"})), forbids))
-	p.in("running", 0)
-	gd.refuses(web)
-	p.in("succeeded", 1)
-	gd.shows(otherRef, nextAPI)
+	hq.waitRefStatus(liveRef, "gd-a", inState("waiting", forbids+" prod/web@"+digests.Short(nextWeb), liveRef+" stays as it is"))
+	hq.waitSiteState("gd-a", "syncing", forbids)
+	must(t, checkContains(fmt.Sprint(hq.differences(&adminv1.VerifyRequest{Site: "gd-a"})), forbids))
+	p.waitPhase("running", 0)
+	gd.refusePulls(web)
+	p.waitPhase("succeeded", 1)
+	gd.waitServes(otherRef, nextAPI)
 
 	p.steer("rollback")
-	p.names(forbids)
-	gd.stays(liveRef, nextWeb)
-	gd.stays(otherRef, nextAPI)
-	gd.refuses()
-	p.in("rolled-back", 1)
-	gd.shows(liveRef, web)
+	p.waitGroupReason(forbids)
+	gd.requireTagStays(liveRef, nextWeb)
+	gd.requireTagStays(otherRef, nextAPI)
+	gd.refusePulls()
+	p.waitPhase("rolled-back", 1)
+	gd.waitServes(liveRef, web)
 }
 
 // TestRefusal_Replaced: an image that is refused does not keep a rollout from replacing it.
@@ -144,10 +144,10 @@ func TestRefusal_Replaced(t *testing.T) { inWorld(t, testRefusalReplaced) }
 func testRefusalReplaced(t *testing.T) {
 	hq, gd, _ := withPullRules(t)
 	old := image(1<<10, 1)
-	gd.refuses(old.Manifest.Digest)
+	gd.refusePulls(old.Manifest.Digest)
 	hq.push(liveRef, old)
-	hq.where(liveRef, "gd-a", inState("failed"))
-	hq.stage()
+	hq.waitRefStatus(liveRef, "gd-a", inState("failed"))
+	hq.setStagedPolicy()
 	next := hq.push(liveRef, image(1<<10, 2))
 	time.Sleep(time.Minute)
 	started, err := hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{liveRef}, PlanName: "plan.yaml",
@@ -155,12 +155,12 @@ func testRefusalReplaced(t *testing.T) {
   {name: later, groups: [hq/gd], gates: {before: [{approval: {}}]}}]}}`)})
 	must(t, err)
 	p := startedRollout{hq, started.GetRollout().GetId()}
-	p.in("awaiting-approval", 1)
+	p.waitPhase("awaiting-approval", 1)
 	time.Sleep(time.Minute)
-	hq.where(liveRef, "gd-a", inState("held", forbids))
+	hq.waitRefStatus(liveRef, "gd-a", inState("held", forbids))
 	p.steer("approve")
-	p.in("succeeded", 2)
-	gd.shows(liveRef, next)
+	p.waitPhase("succeeded", 2)
+	gd.waitServes(liveRef, next)
 }
 
 // TestRefusal_AfterTheMove: a site whose registry refuses only the tag has failed.
@@ -168,13 +168,13 @@ func TestRefusal_AfterTheMove(t *testing.T) { inWorld(t, testRefusalAfterTheMove
 
 func testRefusalAfterTheMove(t *testing.T) {
 	hq, gd, _ := withPullRules(t)
-	hq.stage()
+	hq.setStagedPolicy()
 	digest := hq.push(liveRef, image(1<<10, 1))
 	gd.faulty.AddFault(harbortest.Fault{Status: http.StatusPreconditionFailed, Code: "PROJECTPOLICYVIOLATION",
 		Message: "The image is not signed by cosign.", Match: func(r *http.Request) bool {
 			return strings.HasSuffix(r.URL.Path, "/manifests/live") && gd.faulty.Tag("prod/web", "live") == digest
 		}})
-	hq.promote(liveRef+"@"+digest, "", oneWave).group("hq/gd", "failed", "not signed by cosign")
+	hq.promote(liveRef+"@"+digest, "", oneWave).waitGroupPhase("hq/gd", "failed", "not signed by cosign")
 }
 
 // TestRefusal_Scan: the agent asks once for a scan that is missing, and the ref waits while that runs.
@@ -183,7 +183,7 @@ func TestRefusal_Scan(t *testing.T) { inWorld(t, testRefusalScan) }
 func testRefusalScan(t *testing.T) {
 	hq, gd, _ := withPullRules(t)
 	img := image(1<<10, 1)
-	gd.refuses(img.Manifest.Digest)
+	gd.refusePulls(img.Manifest.Digest)
 	var scans atomic.Int32
 	gd.faulty.AddFault(harbortest.Fault{Status: http.StatusAccepted, Match: func(r *http.Request) bool {
 		return strings.HasSuffix(r.URL.Path, "/artifacts/"+img.Manifest.Digest+"/scan") && scans.Add(1) > 0
@@ -193,13 +193,13 @@ func testRefusalScan(t *testing.T) {
 			return r.URL.Query().Has("with_scan_overview") && scans.Load() > 0
 		}})
 	hq.push(liveRef, img)
-	gd.stays(liveRef, img.Manifest.Digest)
-	hq.where(liveRef, "gd-a", inState("waiting", forbids))
+	gd.requireTagStays(liveRef, img.Manifest.Digest)
+	hq.waitRefStatus(liveRef, "gd-a", inState("waiting", forbids))
 	if n := scans.Load(); n != 1 {
 		t.Errorf("the agent asked for %d scans", n)
 	}
-	gd.refuses()
-	hq.where(liveRef, "gd-a", inState("delivered"))
+	gd.refusePulls()
+	hq.waitRefStatus(liveRef, "gd-a", inState("delivered"))
 }
 
 // TestRefusal_ScanEnds: a scan that ends between a refusal and the agent's next request is no failure.
@@ -207,10 +207,10 @@ func TestRefusal_ScanEnds(t *testing.T) { inWorld(t, testRefusalScanEnds) }
 
 func testRefusalScanEnds(t *testing.T) {
 	hq, gd, _ := withPullRules(t)
-	hq.quiet(liveRef, hq.push(liveRef, image(1<<10, 1)))
-	gd.scansFor(20 * time.Second)
-	hq.quiet(liveRef, hq.push(liveRef, image(1<<10, 1)))
-	if n := gd.warnings("Failed"); n > 0 {
+	hq.waitDeliveredEverywhere(liveRef, hq.push(liveRef, image(1<<10, 1)))
+	gd.refusePullsFor(20 * time.Second)
+	hq.waitDeliveredEverywhere(liveRef, hq.push(liveRef, image(1<<10, 1)))
+	if n := gd.countEvents("Failed"); n > 0 {
 		t.Errorf("there are %d warnings of failures", n)
 	}
 }
@@ -222,23 +222,23 @@ func testRefusalPublishWaits(t *testing.T) {
 	hq := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true})["hq-a"]
 	hq.faulty.Turn(func(k *harbortest.Knobs) { k.ArtifactRight = true })
 	good, vulnerable := image(1<<10, 1), image(1<<10, 1)
-	hq.refuses(vulnerable.Manifest.Digest)
+	hq.refusePulls(vulnerable.Manifest.Digest)
 
-	hq.scansFor(time.Minute)
+	hq.refusePullsFor(time.Minute)
 	hq.push(liveRef, good)
-	_, err := hq.publishes(&adminv1.PublishRequest{Ref: liveRef})
-	must(t, says(fmt.Sprint(err), forbids, "Running"))
-	all, err := hq.publishes(&adminv1.PublishRequest{Ref: liveRef, Wait: true})
+	_, err := hq.publish(&adminv1.PublishRequest{Ref: liveRef})
+	must(t, checkContains(fmt.Sprint(err), forbids, "Running"))
+	all, err := hq.publish(&adminv1.PublishRequest{Ref: liveRef, Wait: true})
 	must(t, err)
-	must(t, says(all[0].GetMessage(), "scanning"))
+	must(t, checkContains(all[0].GetMessage(), "scanning"))
 	if last := all[len(all)-1]; last.GetDigest() != good.Manifest.Digest || last.GetDelivered() != 1 {
 		t.Errorf("the publish ends with %v", last)
 	}
 
-	hq.scansFor(time.Minute)
+	hq.refusePullsFor(time.Minute)
 	hq.push(liveRef, vulnerable)
-	_, err = hq.publishes(&adminv1.PublishRequest{Ref: liveRef, Wait: true})
-	must(t, says(fmt.Sprint(err), forbids, "2 vulnerabilities"))
+	_, err = hq.publish(&adminv1.PublishRequest{Ref: liveRef, Wait: true})
+	must(t, checkContains(fmt.Sprint(err), forbids, "2 vulnerabilities"))
 }
 
 // TestRefusal_Headquarters: a push that Harbor blocks waits, and is published when Harbor serves it.
@@ -248,18 +248,18 @@ func testRefusalHeadquarters(t *testing.T) {
 	all := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true}, spec{name: "gd-a", group: "hq/gd"})
 	hq, img := all["hq-a"], image(1<<10, 1)
 	hq.faulty.Turn(func(k *harbortest.Knobs) { k.ArtifactRight = true })
-	hq.refuses(img.Manifest.Digest)
+	hq.refusePulls(img.Manifest.Digest)
 	hq.push(liveRef, img)
 	time.Sleep(20 * time.Minute)
-	hq.treeSays("hq-a", "syncing", "is not published", forbids)
-	hq.doctorSays("pushes", "warn", liveRef, "scan, sign or fix")
-	must(t, all["gd-a"].gone(liveRef))
-	if n := hq.warnings("Failed"); n > 0 {
+	hq.waitSiteState("hq-a", "syncing", "is not published", forbids)
+	hq.waitDoctorCheck("pushes", "warn", liveRef, "scan, sign or fix")
+	must(t, all["gd-a"].checkGone(liveRef))
+	if n := hq.countEvents("Failed"); n > 0 {
 		t.Errorf("there are %d warnings of failures", n)
 	}
-	hq.refuses()
-	all["gd-a"].shows(liveRef, img.Manifest.Digest)
-	hq.treeSays("hq-a", "synced")
+	hq.refusePulls()
+	all["gd-a"].waitServes(liveRef, img.Manifest.Digest)
+	hq.waitSiteState("hq-a", "synced")
 }
 
 // attestationOf returns the ref that cosign gives to the attestation of an image in prod/web.
@@ -273,18 +273,18 @@ func TestRefusal_Attachments(t *testing.T) {
 			inWorld(t, func(t *testing.T) {
 				hq, gd, all := withPullRules(t, spec{name: "sz-a", group: "hq/gd/sz"})
 				gd.faulty.Turn(func(k *harbortest.Knobs) { k.ArtifactRight = right })
-				hq.stage()
+				hq.setStagedPolicy()
 				img, attestation := image(1<<10, 1), image(100, 2)
 				sbom := registrytest.NewArtifact("application/spdx+json", "sbom", &img.Manifest)
-				gd.refuses(attestation.Manifest.Digest, hq.pushByDigest("prod/web", sbom))
+				gd.refusePulls(attestation.Manifest.Digest, hq.pushByDigest("prod/web", sbom))
 				digest := hq.push(liveRef, img)
 				ref := attestationOf(digest)
-				hq.quiet(ref, hq.push(ref, attestation))
-				hq.promote(liveRef+"@"+digest, "", oneWave).in("succeeded", 1)
-				all["sz-a"].shows(liveRef, digest)
+				hq.waitDeliveredEverywhere(ref, hq.push(ref, attestation))
+				hq.promote(liveRef+"@"+digest, "", oneWave).waitPhase("succeeded", 1)
+				all["sz-a"].waitServes(liveRef, digest)
 				time.Sleep(time.Minute)
-				hq.treeSays("gd-a", "synced")
-				hq.quiet(ref, attestation.Manifest.Digest)
+				hq.waitSiteState("gd-a", "synced")
+				hq.waitDeliveredEverywhere(ref, attestation.Manifest.Digest)
 				if found := hq.differences(&adminv1.VerifyRequest{Site: "gd-a", Deep: true}); len(found) > 0 {
 					t.Errorf("verify finds %v", found)
 				}
@@ -304,19 +304,19 @@ func TestRefusal_AttestationAtHeadquarters(t *testing.T) {
 					spec{name: "gd-a", group: "hq/gd"})
 				hq, attestation := all["hq-a"], image(100, 2)
 				hq.faulty.Turn(func(k *harbortest.Knobs) { k.ArtifactRight = c.right })
-				hq.refuses()
-				hq.stage()
+				hq.refusePulls()
+				hq.setStagedPolicy()
 				digest := hq.push(liveRef, image(1<<10, 1))
 				ref := attestationOf(digest)
 				if c.published {
-					hq.quiet(ref, hq.push(ref, attestation))
+					hq.waitDeliveredEverywhere(ref, hq.push(ref, attestation))
 				}
-				hq.refuses(attestation.Manifest.Digest)
+				hq.refusePulls(attestation.Manifest.Digest)
 				hq.push(ref, attestation)
 				time.Sleep(time.Minute)
-				hq.promote(liveRef+"@"+digest, "", oneWave).in("succeeded", 1)
-				hq.refuses()
-				hq.quiet(ref, attestation.Manifest.Digest)
+				hq.promote(liveRef+"@"+digest, "", oneWave).waitPhase("succeeded", 1)
+				hq.refusePulls()
+				hq.waitDeliveredEverywhere(ref, attestation.Manifest.Digest)
 			})
 		})
 	}
@@ -333,8 +333,8 @@ func testRefusalScannedAgain(t *testing.T) {
 			Vulnerable: digests, Metadata: map[string]string{"prevent_vul": "true", "auto_scan": "true"}})
 	}
 	refuse()
-	one, two := hq.build("prod/web", "1"), hq.build("prod/web", "2")
-	hq.promote("prod/web:1", "live", oneWave).ends(catalog.RolloutSucceeded)
+	one, two := hq.pushBuilds("prod/web", "1"), hq.pushBuilds("prod/web", "2")
+	hq.promote("prod/web:1", "live", oneWave).waitEnded(catalog.RolloutSucceeded)
 
 	var p startedRollout
 	waitsForScan := func(digest, phase string, move func()) {
@@ -350,12 +350,12 @@ func testRefusalScannedAgain(t *testing.T) {
 			Body:  `{"scan_overview": {"report": {"scan_status": "Running"}}}`,
 			Match: func(r *http.Request) bool { return r.URL.Query().Get("with_scan_overview") == "true" }})
 		move()
-		hq.stays(liveRef, digest)
-		if r := p.until("it is listed", func(*catalogv1.Rollout) error { return nil }); catalog.Ended(r) {
+		hq.requireTagStays(liveRef, digest)
+		if r := p.waitUntil("it is listed", func(*catalogv1.Rollout) error { return nil }); catalog.Ended(r) {
 			t.Fatalf("the rollout has ended as %s, although Harbor refuses its image", r.GetPhase())
 		}
 		refuse()
-		p.ends(phase)
+		p.waitEnded(phase)
 	}
 	waitsForScan(two, catalog.RolloutSucceeded, func() { p = hq.promote("prod/web:2", "live", oneWave) })
 	waitsForScan(one, catalog.RolloutRolledBack, func() { p.steer("rollback") })
@@ -367,8 +367,8 @@ func TestRefusal_ScansOfHolds(t *testing.T) {
 		hq := start(t, spec{name: "hq-a", group: "hq", fake: true, harbor: true, webhooks: true})["hq-a"]
 		hq.faulty.SetProject("prod", harbortest.Project{Metadata: map[string]string{"prevent_vul": "true"}})
 		hq.faulty.SetProject("fanout", harbortest.Project{Metadata: map[string]string{"auto_scan": "true"}})
-		hq.build("prod/web", "1")
-		hq.promote("prod/web:1", "live", oneWave).ends(catalog.RolloutSucceeded)
-		hq.doctorSays("registry: scans of holds", "warn", "when a hold ends")
+		hq.pushBuilds("prod/web", "1")
+		hq.promote("prod/web:1", "live", oneWave).waitEnded(catalog.RolloutSucceeded)
+		hq.waitDoctorCheck("registry: scans of holds", "warn", "when a hold ends")
 	})
 }

@@ -14,21 +14,21 @@ func TestRegion_RolloutsAndVersions(t *testing.T) { inWorld(t, testRegionRollout
 func testRegionRolloutsAndVersions(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"})
 	hq, gd := sites["hq-a"], sites["gd-a"]
-	hq.quiet("app/web:2.4.0", hq.push("app/web:2.4.0", image(1<<10, 1)))
+	hq.waitDeliveredEverywhere("app/web:2.4.0", hq.push("app/web:2.4.0", image(1<<10, 1)))
 	next := image(2<<10, 1)
 	for _, ref := range []string{"app/web:2.5", "app/web:2.5.0-rc.1", "app/web:2.5.0", "app/web:main"} {
-		hq.quiet(ref, hq.push(ref, next))
+		hq.waitDeliveredEverywhere(ref, hq.push(ref, next))
 	}
-	gd.listsRollouts()
+	gd.waitRollouts()
 	first := hq.promote("app/web:2.4.0", "live", `{name: all, groups: ["**"]}`)
-	first.in("succeeded", 1)
+	first.waitPhase("succeeded", 1)
 	second := hq.promote("app/web:main", "live", `{name: canary, groups: [hq/gd/sz]}`,
 		`{name: rest, groups: ["**"], gates: {before: [{approval: {}}]}}`)
-	gd.listsRollouts(second.id+" 2.5.0 map[hq/gd:held hq/gd/sz:delivered]", first.id+" 2.4.0 map[hq/gd:delivered hq/gd/sz:superseded]")
+	gd.waitRollouts(second.id+" 2.5.0 map[hq/gd:held hq/gd/sz:delivered]", first.id+" 2.4.0 map[hq/gd:delivered hq/gd/sz:superseded]")
 
-	w, err := ask[view.Where](gd, "where?ref=app/web:live")
+	w, err := getDocument[view.Where](gd, "where?ref=app/web:live")
 	must(t, err)
-	images, err := ask[view.Images](gd, "images?contains=live")
+	images, err := getDocument[view.Images](gd, "images?contains=live")
 	must(t, err)
 	got := []string{w.Version, w.HeldVersion, w.Sites[0].Version, w.Sites[1].Version, images.Images[0].Version, images.Images[0].HeldVersion}
 	if !slices.Equal(got, slices.Repeat([]string{"2.4.0", "2.5.0"}, 3)) {
@@ -36,9 +36,9 @@ func testRegionRolloutsAndVersions(t *testing.T) {
 	}
 
 	second.steer("rollback")
-	sites["sz-a"].shows("app/web:live", w.Digest)
+	sites["sz-a"].waitServes("app/web:live", w.Digest)
 	hq.stop()
-	gd.listsRollouts(second.id+" 2.5.0 map[hq/gd:held hq/gd/sz:held]", first.id+" 2.4.0 map[hq/gd:delivered hq/gd/sz:delivered]")
+	gd.waitRollouts(second.id+" 2.5.0 map[hq/gd:held hq/gd/sz:held]", first.id+" 2.4.0 map[hq/gd:delivered hq/gd/sz:delivered]")
 }
 
 // TestRegion_LastSeen: while a province is down, headquarters tells what its city had, however often the tag moves. After a
@@ -49,22 +49,24 @@ func testRegionLastSeen(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"})
 	hq, had := sites["hq-a"], image(1<<10, 1)
 	for _, ref := range []string{"app/web:1.0.0", "app/web:live"} {
-		hq.quiet(ref, hq.push(ref, had))
+		hq.waitDeliveredEverywhere(ref, hq.push(ref, had))
 	}
 	sites["gd-a"].stop()
-	hq.treeSays("sz-a", "unreachable")
+	hq.waitSiteState("sz-a", "unreachable")
 	for i := range 12 {
 		hq.push("app/web:live", image(2<<10+i, 1))
 		time.Sleep(5 * time.Second)
 	}
 	hq.push("app/web:new", had)
 	line := func(words ...string) func(view.Site) error {
-		return func(s view.Site) error { return says(view.SitesText(view.Style{}, []view.Site{s}, nil), words...) }
+		return func(s view.Site) error {
+			return checkContains(view.SitesText(view.Style{}, []view.Site{s}, nil), words...)
+		}
 	}
-	hq.where("app/web:live", "sz-a", line("waiting", hq.digestOf("app/web:1.0.0")[:19]+" → ", "had 1.0.0 at 20"))
-	hq.where("app/web:new", "sz-a", line("none → "))
+	hq.waitRefStatus("app/web:live", "sz-a", line("waiting", hq.digestOf("app/web:1.0.0")[:19]+" → ", "had 1.0.0 at 20"))
+	hq.waitRefStatus("app/web:new", "sz-a", line("none → "))
 
 	hq.stop()
 	hq.start()
-	hq.where("app/web:live", "sz-a", line("unknown → "))
+	hq.waitRefStatus("app/web:live", "sz-a", line("unknown → "))
 }

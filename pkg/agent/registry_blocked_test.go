@@ -99,11 +99,11 @@ func TestBlockedRegistryCostsNothing(t *testing.T) {
 			if n := link.Forward.Bytes() - before; n > chatter || attempts.Load() > probes {
 				t.Errorf("five minutes cost %d bytes and %d attempts", n, attempts.Load())
 			}
-			hq.where("app/web4:1.5", "gd-a", inState("failed"))
+			hq.waitRefStatus("app/web4:1.5", "gd-a", inState("failed"))
 			repair()
 			time.Sleep(queue.BackoffMax)
 			for ref, digest := range digests {
-				gd.shows(ref, digest)
+				gd.waitServes(ref, digest)
 			}
 		})
 	}
@@ -124,6 +124,6 @@ func TestUploadsFinishAfterTheProxyHasGivenUp(t *testing.T) {
 			gd.faulty.ServeHTTP(httptest.NewRecorder(), r)
 			return true
 		}})
-		gd.shows("app/web:1", hq.push("app/web:1", image(1<<10, 3)))
+		gd.waitServes("app/web:1", hq.push("app/web:1", image(1<<10, 3)))
 	})
 }

@@ -21,9 +21,9 @@ func TestDamage_NewImage(t *testing.T) {
 			inWorld(t, func(t *testing.T) {
 				sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
 				hq, gd, base := sites["hq"], sites["gd"], registrytest.Bytes(1, 5000)
-				hq.quiet("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, base)))
+				hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, base)))
 				gd.powerCut(100, blobFile(registry.DigestOf(base)))
-				gd.shows(ref, hq.push(ref, registrytest.NewImage(2, base)))
+				gd.waitServes(ref, hq.push(ref, registrytest.NewImage(2, base)))
 			})
 		})
 	}
@@ -36,17 +36,17 @@ func TestDamage_ForeignRegistry(t *testing.T) {
 			spec{name: "gd", group: "hq/gd", own: true})
 		hq, gd, sz, base := sites["hq"], sites["gd"], sites["sz"], registrytest.Bytes(1, 64<<10)
 		sz.kill()
-		gd.shows("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, base)))
+		gd.waitServes("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, base)))
 		file := blobFile(registry.DigestOf(base))
 		gd.powerCut(0, file)
 		digest := hq.push("app/web:2", registrytest.NewImage(2, base))
-		hq.where("app/web:2", "gd", func(w view.Site) error { return says(w.Reason, "damaged") })
-		hq.whySays("app/web:2", "gd", "remove", file)
-		must(t, gd.gone("app/web:2"))
+		hq.waitRefStatus("app/web:2", "gd", func(w view.Site) error { return checkContains(w.Reason, "damaged") })
+		hq.requireWhy("app/web:2", "gd", "remove", file)
+		must(t, gd.checkGone("app/web:2"))
 		sz.start()
-		sz.shows("app/web:2", digest)
-		must(t, os.Remove(gd.stored(file)))
-		gd.shows("app/web:2", digest)
+		sz.waitServes("app/web:2", digest)
+		must(t, os.Remove(gd.storagePath(file)))
+		gd.waitServes("app/web:2", digest)
 	})
 }
 
@@ -58,7 +58,7 @@ func imagesToDamage(hq *site) (map[string]string, []string) {
 	for _, kind := range []string{"blob", "manifest", "tag", "layer", "revision", "all"} {
 		repo, img := "app/"+kind, image(1000, 1)
 		digests[repo+":1"] = hq.push(repo+":1", img)
-		hq.quiet(repo+":1", img.Manifest.Digest)
+		hq.waitDeliveredEverywhere(repo+":1", img.Manifest.Digest)
 		layer, dir := registry.DigestOf(img.Blobs[len(img.Blobs)-1]), "repositories/"+repo
 		for name, file := range map[string]string{
 			"blob": blobFile(layer), "manifest": blobFile(img.Manifest.Digest), "tag": dir + "/_manifests/tags/1/current/link",
@@ -85,12 +85,12 @@ func TestDamage_PowerCut(t *testing.T) {
 		gd.start()
 		time.Sleep(2 * time.Minute)
 		for _, file := range files { // a pull would itself show the damage to the registry
-			if info, err := os.Stat(gd.stored(file)); err != nil || info.Size() == 0 {
+			if info, err := os.Stat(gd.storagePath(file)); err != nil || info.Size() == 0 {
 				t.Errorf("%s is not repaired: %v", file, err)
 			}
 		}
 		for ref, digest := range digests {
-			gd.shows(ref, digest)
+			gd.waitServes(ref, digest)
 		}
 
 		gd.stop()
@@ -109,7 +109,7 @@ func TestDamage_Repair(t *testing.T) {
 		hq, gd := sites["hq"], sites["gd"]
 		digests, all := imagesToDamage(hq)
 		for _, file := range all {
-			must(t, os.Truncate(gd.stored(file), 0))
+			must(t, os.Truncate(gd.storagePath(file), 0))
 		}
 		answers, err := gd.admin.Verify(t.Context(), &adminv1.VerifyRequest{Repair: true})
 		must(t, err)
@@ -123,7 +123,7 @@ func TestDamage_Repair(t *testing.T) {
 			}
 		}
 		for ref, digest := range digests {
-			gd.shows(ref, digest)
+			gd.waitServes(ref, digest)
 		}
 	})
 }

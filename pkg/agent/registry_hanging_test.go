@@ -27,7 +27,7 @@ func testAwayHangingRegistry(t *testing.T) {
 	back := make(chan struct{})
 	answers := sync.OnceFunc(func() { close(back) })
 	defer answers()
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		select {
 		case <-back:
 		case <-r.Context().Done():
@@ -37,7 +37,7 @@ func testAwayHangingRegistry(t *testing.T) {
 	gd.Checks.Update(func(s *local.RegistryState) { // as the regular checks find after some time
 		s.Err, s.Since = context.DeadlineExceeded, time.Now().Add(-time.Hour)
 	})
-	layers := []any{foreign([]byte("nobody has it"))}
+	layers := []any{foreignLayer([]byte("nobody has it"))}
 	for i, size := range []int{12 << 20, 1 << 20} {
 		content := registrytest.Bytes(uint64(i+1), size)
 		hq.putBlob("app/large", content)
@@ -45,13 +45,13 @@ func testAwayHangingRegistry(t *testing.T) {
 	}
 	notes := map[string]string{"notes": strings.Repeat("x", 3<<19)}
 	digest := hq.putArtifact("app/large", "1", map[string]any{"annotations": notes, "layers": layers}).GetDigest()
-	sz.shows("app/large:1", digest)
-	if err := sz.whole("app/large", digest); err != nil {
+	sz.waitServes("app/large:1", digest)
+	if err := sz.checkComplete("app/large", digest); err != nil {
 		t.Error(err)
 	}
 	answers()
-	gd.shows("app/large:1", digest)
-	if err := gd.whole("app/large", digest); err != nil {
+	gd.waitServes("app/large:1", digest)
+	if err := gd.checkComplete("app/large", digest); err != nil {
 		t.Error(err)
 	}
 }

@@ -20,9 +20,9 @@ func testRegistryThatIsBackIsUsedAtOnce(t *testing.T) {
 	hq, gd := sites["hq-a"], sites["gd-a"]
 	gd.killRegistry()
 	digest := hq.push("app/web:1", image(1<<10, 1))
-	hq.treeSays("gd-a", "degraded", "registry: ", "connection refused")
+	hq.waitSiteState("gd-a", "degraded", "registry: ", "connection refused")
 	var next time.Time
-	hq.where("app/web:1", "gd-a", func(w view.Site) error {
+	hq.waitRefStatus("app/web:1", "gd-a", func(w view.Site) error {
 		if w.State != "failed" || w.Attempts < 6 || w.NextAttempt == nil || time.Until(*w.NextAttempt) <= 5*time.Second {
 			return errors.New("its next attempt is near")
 		}
@@ -30,11 +30,11 @@ func testRegistryThatIsBackIsUsedAtOnce(t *testing.T) {
 		return nil
 	})
 	gd.startRegistry(true)
-	gd.shows("app/web:1", digest)
+	gd.waitServes("app/web:1", digest)
 	if time.Now().After(next) {
 		t.Errorf("delivered %s after its next attempt was due", time.Since(next))
 	}
-	hq.treeSays("gd-a", "synced")
+	hq.waitSiteState("gd-a", "synced")
 }
 
 // TestPushBeforeARegistrysDeathIsFound: a registry acknowledged a push, but stopped before it reported it.
@@ -50,9 +50,9 @@ func testPushBeforeARegistrysDeathIsFound(t *testing.T) {
 	hq.startRegistry(false)
 	digest := hq.push("app/web:1", image(1<<10, 1))
 	hq.killRegistry()
-	hq.treeSays("hq-a", "degraded", "registry: ")
+	hq.waitSiteState("hq-a", "degraded", "registry: ")
 	hq.startRegistry(true)
-	gd.shows("app/web:1", digest)
+	gd.waitServes("app/web:1", digest)
 }
 
 // TestPushToASiteWithoutACatalogIsFound: an agent learns about a push before it has read its catalog. It
@@ -69,9 +69,9 @@ func testPushToASiteWithoutACatalogIsFound(t *testing.T) {
 	a.start() // without hq-b there is no root, so nothing is known to be committed
 	eventually(t, "hq-a serves", func() error { _, err := a.get("/healthz"); return err })
 	digest := a.push("app/web:1", image(1<<10, 1))
-	eventually(t, "hq-a notices it", func() error { return says(a.log.String(), "app/web:1") })
+	eventually(t, "hq-a notices it", func() error { return checkContains(a.log.String(), "app/web:1") })
 	b.start()
-	b.shows("app/web:1", digest)
+	b.waitServes("app/web:1", digest)
 }
 
 // TestDeletedAtOneEndPushedAtTheOther: two masters can't reach each other, and deletions are propagated. If a
@@ -90,7 +90,7 @@ func testDeletedAtOneEndPushedAtTheOther(t *testing.T) {
 	)
 	a, b, province := sites["hq-a"], sites["hq-b"], sites["gd-a"]
 	for _, ref := range []string{"app/web:gone-at-b", "app/web:pushed-at-b", "app/web:only-gone"} {
-		a.quiet(ref, a.push(ref, image(1<<14, 1)))
+		a.waitDeliveredEverywhere(ref, a.push(ref, image(1<<14, 1)))
 	}
 	b.kill()
 	b.deleteTag("app/web:gone-at-b")
@@ -98,17 +98,17 @@ func testDeletedAtOneEndPushedAtTheOther(t *testing.T) {
 	a.deleteTag("app/web:pushed-at-b")
 	atB := b.push("app/web:pushed-at-b", image(1<<14, 1))
 	a.deleteTag("app/web:only-gone")
-	province.shows("app/web:gone-at-b", atA)
+	province.waitServes("app/web:gone-at-b", atA)
 	for _, ref := range []string{"app/web:pushed-at-b", "app/web:only-gone"} {
-		eventually(t, ref+" goes", func() error { return province.gone(ref) })
+		eventually(t, ref+" goes", func() error { return province.checkGone(ref) })
 	}
 	b.start()
 	for _, s := range []*site{a, b, province} {
-		s.shows("app/web:gone-at-b", atA)
-		s.shows("app/web:pushed-at-b", atB)
-		eventually(t, "the deleted tag is gone at "+s.name, func() error { return s.gone("app/web:only-gone") })
+		s.waitServes("app/web:gone-at-b", atA)
+		s.waitServes("app/web:pushed-at-b", atB)
+		eventually(t, "the deleted tag is gone at "+s.name, func() error { return s.checkGone("app/web:only-gone") })
 	}
-	a.hasNoConflicts()
+	a.requireNoConflicts()
 }
 
 // TestReverseFetch: headquarters and a province lose their registries, and only a city still has what was
@@ -129,7 +129,7 @@ func testReverseFetch(t *testing.T) {
 		digests[ref] = hq.push(ref, image(16<<10, 2))
 	}
 	for ref, digest := range digests {
-		city.shows(ref, digest)
+		city.waitServes(ref, digest)
 	}
 	hq.kill()
 	province.kill()
@@ -145,7 +145,7 @@ func testReverseFetch(t *testing.T) {
 	province.start()
 	for ref, digest := range digests {
 		for _, s := range []*site{hq, province, city} {
-			s.shows(ref, digest)
+			s.waitServes(ref, digest)
 		}
 	}
 }
@@ -162,18 +162,18 @@ func testOnlyAtADeadSite(t *testing.T) {
 	b.kill()
 	const ref = "app/web:1"
 	digest := a.push(ref, image(1<<16, 1))
-	w.where(ref, "hq-a", inState("delivered"))
+	w.waitRefStatus(ref, "hq-a", inState("delivered"))
 	a.kill()
 	b.start()
 	for at, words := range map[string]string{"hq-b": "only at hq-a, which does not answer", "hq-a": "only this site is known to have the content"} {
-		w.where(ref, at, func(x view.Site) error { return says(x.Reason, words) })
+		w.waitRefStatus(ref, at, func(x view.Site) error { return checkContains(x.Reason, words) })
 	}
 	eventually(t, "why says so", func() error {
 		why, err := w.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: ref, Site: "hq-b"})
-		return errors.Join(err, says(why.GetAnswer(), "hq-a has it and does not answer"),
-			says(why.GetMend(), "start the agent of hq-a"))
+		return errors.Join(err, checkContains(why.GetAnswer(), "hq-a has it and does not answer"),
+			checkContains(why.GetMend(), "start the agent of hq-a"))
 	})
 	a.start()
-	a.quiet(ref, digest)
-	b.shows(ref, digest)
+	a.waitDeliveredEverywhere(ref, digest)
+	b.waitServes(ref, digest)
 }

@@ -107,19 +107,19 @@ func testRefusalsAt(t *testing.T, place, path string, methods []string) {
 		t.Cleanup(remove)
 		digest := hq.push(ref, image(4<<10, 1))
 		begin := time.Now()
-		gd.shows(repo+"/other:1", hq.push(repo+"/other:1", image(1<<10, 1)))
+		gd.waitServes(repo+"/other:1", hq.push(repo+"/other:1", image(1<<10, 1)))
 		if took := time.Since(begin); took > 20*time.Second {
 			t.Errorf("%s: another repository's image was held up for %s", r.name, took)
 		}
-		hq.where(ref, gd.name, failsWith(r.words...))
-		hq.treeSays(gd.name, "degraded", append([]string{ref + ": "}, r.words...)...)
+		hq.waitRefStatus(ref, gd.name, failsWith(r.words...))
+		hq.waitSiteState(gd.name, "degraded", append([]string{ref + ": "}, r.words...)...)
 		if fault.RetryAfter != "" {
 			seen.again(t, 4*time.Second)
-			gd.pauses(ref, 4*time.Second)
+			gd.requireRetryPause(ref, 4*time.Second)
 		}
 		remove()
-		gd.shows(ref, digest)
-		hq.treeSays(gd.name, "synced")
+		gd.waitServes(ref, digest)
+		hq.waitSiteState(gd.name, "synced")
 	}
 }
 
@@ -136,7 +136,7 @@ func testRefusalsOnListing(t *testing.T, place, path string) {
 	sites := start(t, spec{name: "hq-a", group: "hq", fake: true, extra: "sweep: {interval: 1s}\n"},
 		spec{name: "gd-a", group: "hq/gd"})
 	hq, gd := sites["hq-a"], sites["gd-a"]
-	gd.shows("app/a:first", hq.push("app/a:first", image(1<<10, 1)))
+	gd.waitServes("app/a:first", hq.push("app/a:first", image(1<<10, 1)))
 	for _, r := range refusals() {
 		if place == "tags" && r.name == "404" {
 			continue // which says that it has no tags left
@@ -146,9 +146,9 @@ func testRefusalsOnListing(t *testing.T, place, path string) {
 		remove := sync.OnceFunc(hq.faulty.AddFault(fault))
 		t.Cleanup(remove)
 		digest := hq.push("app/a:"+r.name, image(1<<10, 1))
-		hq.treeSays("hq-a", "degraded", append([]string{"sweep: ", "next attempt"}, r.words...)...)
+		hq.waitSiteState("hq-a", "degraded", append([]string{"sweep: ", "next attempt"}, r.words...)...)
 		if place == "tags" { // the next repositories are still checked
-			gd.shows("app/b:"+r.name, hq.push("app/b:"+r.name, image(1<<10, 1)))
+			gd.waitServes("app/b:"+r.name, hq.push("app/b:"+r.name, image(1<<10, 1)))
 		}
 		if fault.RetryAfter != "" && place == "repositories" {
 			at := seen.again(t, 4*time.Second)
@@ -159,8 +159,8 @@ func testRefusalsOnListing(t *testing.T, place, path string) {
 			}
 		}
 		remove()
-		gd.shows("app/a:"+r.name, digest)
-		hq.treeSays("hq-a", "synced")
+		gd.waitServes("app/a:"+r.name, digest)
+		hq.waitSiteState("hq-a", "synced")
 	}
 }
 
@@ -177,13 +177,13 @@ func testHangingRepositoryHoldsUpNoOther(t *testing.T) {
 		hq.push(fmt.Sprint("app/hangs:", i), img)
 	}
 	began := time.Now()
-	gd.shows("app/other:1", hq.push("app/other:1", image(1<<10, 1)))
+	gd.waitServes("app/other:1", hq.push("app/other:1", image(1<<10, 1)))
 	if took := time.Since(began); took > 5*time.Second {
 		t.Errorf("another repository's image was held up for %s", took)
 	}
 	remove()
-	hq.treeSays("gd-a", "synced")
-	gd.shows("app/hangs:39", img.Manifest.Digest)
+	hq.waitSiteState("gd-a", "synced")
+	gd.waitServes("app/hangs:39", img.Manifest.Digest)
 }
 
 // A registry has lost a layer, which the next image contains, too. The agent doesn't know that until the registry rejects
@@ -197,7 +197,7 @@ func testRegistryThatForgotABlob(t *testing.T) {
 		t.Helper()
 		gd.faulty.Requests()
 		ref, puts := fmt.Sprint("app/web:", n), map[string]int{}
-		gd.shows(ref, hq.push(ref, registrytest.NewImage(n, base, registrytest.Bytes(n, 1<<10))))
+		gd.waitServes(ref, hq.push(ref, registrytest.NewImage(n, base, registrytest.Bytes(n, 1<<10))))
 		for _, r := range gd.faulty.Requests() {
 			if r.Method == http.MethodPut {
 				puts[path.Dir(r.Path)]++
@@ -209,7 +209,7 @@ func testRegistryThatForgotABlob(t *testing.T) {
 	}
 	deliver(1, 1, 3)
 	gd.faulty.RemoveBlob("app/web", registry.DigestOf(base))
-	carried := meter(t, hq.linkTo(gd))
+	carried := startLinkMeter(t, hq.linkTo(gd))
 	deliver(2, 2, 3) // the manifest is refused, and repeated
 	carried(0, int64(len(base)))
 

@@ -27,7 +27,7 @@ func TestRelease(t *testing.T) { inWorld(t, testRelease) }
 func testRelease(t *testing.T) {
 	hq := newReleasing(t)
 	for _, ref := range []string{"app/web:1.0.0", "app/api:1.0.0", "app/web:2.0.0", "app/old:0.9"} {
-		hq.built(ref, "", time.Time{})
+		hq.pushVersion(ref, "", time.Time{})
 	}
 	first, err := hq.apply("1.0.0", "1", nil)
 	if err != nil || len(first.GetRollout().GetItems()) != 2 || first.GetRollout().GetRelease().GetVersion() != "1.0.0" {
@@ -75,7 +75,7 @@ func TestRelease_AtOnce(t *testing.T) { inWorld(t, testReleaseAtOnce) }
 func testReleaseAtOnce(t *testing.T) {
 	hq := newReleasing(t)
 	for _, ref := range []string{"app/web:1.0.0", "app/api:1.0.0", "app/api:0.9.0"} {
-		hq.built(ref, "", time.Time{})
+		hq.pushVersion(ref, "", time.Time{})
 	}
 	ids := make(chan string, 8)
 	for range cap(ids) {
@@ -112,14 +112,14 @@ func testRolloutArchived(t *testing.T) {
 	hq := newReleasing(t)
 	for i := range 14 {
 		ref, id := fmt.Sprint("app/web:", i), fmt.Sprint("r", i+1)
-		hq.built(ref, "", time.Time{})
+		hq.pushVersion(ref, "", time.Time{})
 		hq.promote(id, []string{ref}, func(string) string { return "app/web:live" }, "hq")
-		hq.ends(id, catalog.RolloutSucceeded)
+		hq.waitEnded(id, catalog.RolloutSucceeded)
 	}
 	second := hq.Node.Catalog().Rollout("r2")
 	packed, err := catalog.Archive(second)
 	must(t, err)
-	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: packed}}})
+	hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_ArchiveRollout{ArchiveRollout: &catalogv1.ArchiveRollout{Rollout: packed}}})
 	for verb, want := range map[string]string{
 		catalog.SteerRollback: "promote what was shown before instead: app/web:live@" + second.GetGroups()[0].GetBefore()[0],
 		catalog.SteerResume:   "rollout r2 has ended: it is succeeded",
@@ -146,7 +146,7 @@ func testReleaseOtherVersion(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, ref := range []string{"app/api:1.0.0", "app/web:1.0.0", "app/web:2.0.0"} {
-		hq.built(ref, "", time.Time{})
+		hq.pushVersion(ref, "", time.Time{})
 	}
 	first, err := hq.apply("1.0.0", "1", func(r *adminv1.StartRolloutRequest) { r.StoredPlan = "half" })
 	must(t, err)
@@ -193,12 +193,12 @@ func testReleaseBackToTheOldFile(t *testing.T) {
 	hq := newReleasing(t)
 	release := func(i int) string {
 		version := fmt.Sprintf("2.4.%d", i)
-		hq.built("app/web:"+version, "", time.Time{})
+		hq.pushVersion("app/web:"+version, "", time.Time{})
 		r, err := hq.apply(version, fmt.Sprint(i), nil)
 		must(t, err)
 		id := r.GetRollout().GetId()
 		hq.steer(id, catalog.SteerApprove)
-		hq.ends(id, catalog.RolloutSucceeded)
+		hq.waitEnded(id, catalog.RolloutSucceeded)
 		return id
 	}
 	ids := []string{release(0), release(1)}
@@ -206,7 +206,7 @@ func testReleaseBackToTheOldFile(t *testing.T) {
 		t.Errorf("the old file: %v", err)
 	}
 	hq.steer(ids[1], catalog.SteerRollback)
-	hq.ends(ids[1], catalog.RolloutRolledBack)
+	hq.waitEnded(ids[1], catalog.RolloutRolledBack)
 	for i, phase := range []string{catalog.RolloutSucceeded, catalog.RolloutRolledBack} {
 		for _, dry := range []bool{true, false} {
 			r, err := hq.apply(fmt.Sprintf("2.4.%d", i), fmt.Sprint(i), func(r *adminv1.StartRolloutRequest) { r.DryRun = dry })
@@ -232,7 +232,7 @@ func TestRelease_OfOthers(t *testing.T) { inWorld(t, testReleaseOfOthers) }
 func testReleaseOfOthers(t *testing.T) {
 	hq := newReleasing(t)
 	for _, ref := range []string{"app/web:1.0.0", "base/os:1.0.0", "app/web:2.0.0"} {
-		hq.built(ref, "", time.Time{})
+		hq.pushVersion(ref, "", time.Time{})
 	}
 	both := func(r *adminv1.StartRolloutRequest) { r.Refs = []string{"app/web:1.0.0", "base/os:1.0.0"} }
 	first, err := hq.apply("1.0.0", "1", both)
@@ -274,16 +274,16 @@ func TestRelease_OtherNotes(t *testing.T) { inWorld(t, testReleaseOtherNotes) }
 func testReleaseOtherNotes(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{tree["hq"], tree["hq"].admin}
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	hq.push("prod/web:1")
-	tree["hq/gd"].state("prod/web:1", "held")
+	tree["hq/gd"].waitRefState("prod/web:1", "held")
 	var ids []string
 	for _, sum := range []string{"0", "1"} {
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1"},
 			Release: &catalogv1.ReleaseFile{Name: "shop", Version: "1", Sha256: strings.Repeat(sum, 64), Notes: sum}})
 		must(t, err)
 		ids = append(ids, r.GetRollout().GetId())
-		hq.ends(ids[len(ids)-1], catalog.RolloutSucceeded)
+		hq.waitEnded(ids[len(ids)-1], catalog.RolloutSucceeded)
 		again, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1"}, Again: true,
 			Release: &catalogv1.ReleaseFile{Name: "shop", Version: "1", Sha256: strings.Repeat("0", 64)}})
 		if err != nil || !again.GetExisting() || again.GetRollout().GetId() != ids[0] {
@@ -295,7 +295,7 @@ func testReleaseOtherNotes(t *testing.T) {
 		t.Errorf("the release with other notes: %v", err)
 	}
 	hq.steer(ids[0], catalog.SteerRollback)
-	hq.ends(ids[0], catalog.RolloutRolledBack)
+	hq.waitEnded(ids[0], catalog.RolloutRolledBack)
 }
 
 // TestWhy_InNoWave: a group that the plan leaves out waits for nothing, and people read how it gets the release.
@@ -304,11 +304,11 @@ func TestWhy_InNoWave(t *testing.T) { inWorld(t, testWhyInNoWave) }
 func testWhyInNoWave(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{live: tree["hq"]}
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	hq.push("prod/web:1")
-	tree["hq/gd"].state("prod/web:1", "held")
-	hq.promote("r1", []string{"prod/web:1"}, same, "hq")
-	hq.ends("r1", catalog.RolloutSucceeded)
+	tree["hq/gd"].waitRefState("prod/web:1", "held")
+	hq.promote("r1", []string{"prod/web:1"}, sameRef, "hq")
+	hq.waitEnded("r1", catalog.RolloutSucceeded)
 	eventually(t, "the answer names the plan", func() error {
 		w := hq.why("prod/web:1", "s1")
 		if !strings.Contains(w.GetAnswer(), "its group is in no wave of rollout r1") || !strings.HasPrefix(w.GetMend(), "add the group to a wave") {
@@ -327,13 +327,13 @@ func TestWhy_Skipped(t *testing.T) { inWorld(t, testWhySkipped) }
 func testWhySkipped(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{live: tree["hq"]}
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	hq.push("prod/web:1")
-	tree["hq/gd"].state("prod/web:1", "held")
-	r := hq.rolloutOf("r1", []string{"prod/web:1"}, same, "hq", "hq/gd")
+	tree["hq/gd"].waitRefState("prod/web:1", "held")
+	r := hq.rolloutOf("r1", []string{"prod/web:1"}, sameRef, "hq", "hq/gd")
 	r.Plan.Waves[0].After = []*catalogv1.Gate{{Kind: &catalogv1.Gate_Approval{Approval: &catalogv1.Approval{}}}}
-	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: r}}})
-	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
+	hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: r}}})
+	hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
 		Id: "r1", Verb: catalog.SteerSkip, Group: "hq/gd", Reason: "stocktaking"}}})
 	says := func(fix string) {
 		t.Helper()
@@ -350,9 +350,9 @@ func testWhySkipped(t *testing.T) {
 		})
 	}
 	says("run fanoutctl rollout retry r1 hq/gd")
-	hq.ends("r1", catalog.RolloutAwaitingApproval)
+	hq.waitEnded("r1", catalog.RolloutAwaitingApproval)
 	hq.steer("r1", catalog.SteerApprove)
-	hq.ends("r1", catalog.RolloutSucceeded)
+	hq.waitEnded("r1", catalog.RolloutSucceeded)
 	says("run fanoutctl promote prod/web:1 --plan FILE, with the file of plan p")
 }
 
@@ -363,7 +363,7 @@ func TestWhy_BehindAHotfix(t *testing.T) { inWorld(t, testWhyBehindAHotfix) }
 func testWhyBehindAHotfix(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq := releasing{live: tree["hq"]}
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	eventually(t, "headquarters has feature level 3", func() error {
 		if level := hq.Node.Catalog().Level(); level < 3 {
 			return fmt.Errorf("it has %d", level)
@@ -372,15 +372,15 @@ func testWhyBehindAHotfix(t *testing.T) {
 	})
 	for _, ref := range []string{"prod/api:1", "prod/web:1", "prod/api:fix"} {
 		hq.push(ref)
-		tree["hq/gd"].state(ref, "held")
+		tree["hq/gd"].waitRefState(ref, "held")
 	}
 	approval := []*catalogv1.Gate{{Kind: &catalogv1.Gate_Approval{Approval: &catalogv1.Approval{}}}}
 	for _, r := range []*catalogv1.Rollout{
-		hq.rolloutOf("release", []string{"prod/api:1", "prod/web:1"}, same, "hq/gd"),
+		hq.rolloutOf("release", []string{"prod/api:1", "prod/web:1"}, sameRef, "hq/gd"),
 		hq.rolloutOf("hotfix", []string{"prod/api:fix"}, func(string) string { return "prod/api:1" }, "hq/gd"),
 	} {
 		r.Plan.Waves[0].Before = approval
-		hq.must(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: r, Supersede: true,
+		hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: r, Supersede: true,
 			Others: catalog.OthersFinish}}})
 	}
 	hq.steer("release", catalog.SteerApprove)

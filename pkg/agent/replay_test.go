@@ -26,7 +26,7 @@ func testRestartRegistryLostImages(t *testing.T) {
 	g := newGate(t, direct)
 	m := newMaster(t, g.url, "")
 	m.cfg.Group, m.cfg.Fabric.Parents, m.cfg.Sweep.Interval = "hq/gd", []string{hq.Config.Fabric.Listen}, time.Hour
-	m.start().ready()
+	m.start().waitReady()
 	digest := hq.push("app/web:1")
 	hq.reportsAt("app/web:1", m.cfg.Site, "delivered")
 	m.stop()
@@ -34,7 +34,7 @@ func testRestartRegistryLostImages(t *testing.T) {
 	must(t, client.DeleteTag(t.Context(), "app/web", "1"))
 
 	answer := make(chan struct{})
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		if strings.HasPrefix(r.URL.Path, "/v2/app/web/") {
 			select {
 			case <-answer:
@@ -71,7 +71,7 @@ func testRestartBeforeReplay(t *testing.T) {
 	defer a.Close()
 	s := a.admin
 	for name, err := range map[string]error{
-		"images --local": s.Images(&adminv1.ImagesRequest{Local: true}, &sent[adminv1.ImagesResponse]{ctx: t.Context()}),
+		"images --local": s.Images(&adminv1.ImagesRequest{Local: true}, &recordingStream[adminv1.ImagesResponse]{ctx: t.Context()}),
 		"roles":          a.guard(guard.Fabric).Ready(),
 	} {
 		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "--server unix:") {

@@ -26,7 +26,7 @@ const fewTags, smallBacklog = 10, 30
 // largeSite is a site whose registry sends no notifications.
 type largeSite struct {
 	*Agent
-	*counting
+	*countingRegistry
 	t       *testing.T
 	site    *site
 	stop    func()
@@ -36,7 +36,7 @@ type largeSite struct {
 func newLargeSite(t *testing.T, group string, parent *largeSite) *largeSite {
 	s := &largeSite{t: t}
 	s.wipe()
-	s.counting = newCounting(t, serveHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s.countingRegistry = newCountingRegistry(t, serveHTTP(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		(*s.content.Load()).ServeHTTP(w, r)
 	})))
 	sp := spec{name: "hq-a", group: group, extra: "publish: {existing: publish}\n"}
@@ -45,7 +45,7 @@ func newLargeSite(t *testing.T, group string, parent *largeSite) *largeSite {
 	}
 	sp.extra += fmt.Sprintf("registry: {type: oci, url: %q}\n", s.url)
 	sp.prepare = func(a *Agent) { a.desired.Few, a.queue.Backlog = fewTags, smallBacklog }
-	s.site = layAtHome(t, sp)
+	s.site = prepareAtHome(t, sp)
 	return s
 }
 

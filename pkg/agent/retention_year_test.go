@@ -93,7 +93,7 @@ func (ti *tier) has(when, ref, digest string) {
 	if got := ti.faulty.Tag(repo, tag); got != digest {
 		ti.t.Fatalf("%s: %s shows %q under %s, want %s; it has %v", when, ti.name, got, ref, digest, ti.faulty.Tags())
 	}
-	ti.intact(repo, digest)
+	ti.requireIntact(repo, digest)
 }
 
 // measure notes the sizes of the registry, of the catalog, and of each part of the store.
@@ -155,7 +155,7 @@ func testYearOfRetention(t *testing.T, rounds int) {
 	})
 	hq.faulty.SetProject("app", harbortest.Project{})
 	hq.faulty.SetProject("prod", harbortest.Project{})
-	hq.stage()
+	hq.setStagedPolicy()
 
 	type release struct{ ref, digest string }
 	var pin, live, before release
@@ -168,8 +168,8 @@ func testYearOfRetention(t *testing.T, rounds int) {
 		for _, ref := range []string{build.ref, "app/web:latest", candidate.ref} {
 			hq.push(ref, img)
 		}
-		hq.quiet(build.ref, build.digest)
-		hq.quiet("app/web:latest", build.digest)
+		hq.waitDeliveredEverywhere(build.ref, build.digest)
+		hq.waitDeliveredEverywhere("app/web:latest", build.digest)
 		if day == 0 {
 			stream, err := hq.admin.Publish(t.Context(), &adminv1.PublishRequest{Ref: "app/web@" + build.digest, Wait: true})
 			for err == nil {
@@ -183,11 +183,11 @@ func testYearOfRetention(t *testing.T, rounds int) {
 		switch day % cycle {
 		case 0, cycle / 2:
 			rollout = hq.promote(candidate.ref, "", `{name: city, groups: [hq/gd/sz]}`, `{name: rest, groups: ["**"]}`)
-			rollout.in("succeeded", 2)
+			rollout.waitPhase("succeeded", 2)
 			before, live = live, candidate
 		case cycle/2 + 1:
 			rollout.steer("rollback")
-			rollout.in("rolled-back", 2)
+			rollout.waitPhase("rolled-back", 2)
 			live = before
 		}
 
@@ -211,13 +211,13 @@ func testYearOfRetention(t *testing.T, rounds int) {
 		time.Sleep(max(round/2, time.Until(began.Add(round))))
 		for _, ti := range tiers {
 			check("at its end", ti, true)
-			hq.treeSays(ti.name, "synced")
+			hq.waitSiteState(ti.name, "synced")
 			ti.measure(ti.faulty.CollectGarbage())
 			ti.log.reset()
 		}
 		// The rule of headquarters deletes the tag of a live release. The image must stay, for sites that are new or wiped.
 		if hq.faulty.Tag("prod/web", strings.TrimPrefix(live.ref, "prod/web:")) == "" {
-			hq.intact(registry.HeldRepository, live.digest)
+			hq.requireIntact(registry.HeldRepository, live.digest)
 		}
 		if took := time.Since(began); took > round+round/2 {
 			t.Fatalf("round %d took %s", day, took)

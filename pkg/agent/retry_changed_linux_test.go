@@ -24,7 +24,7 @@ func runMembers(t *testing.T, registries ...string) []*live {
 		}
 	}
 	var out []*live
-	sites := lay(t, specs...)
+	sites := prepareSites(t, specs...)
 	for _, sp := range specs {
 		sites[sp.name].start()
 		out = append(out, sites[sp.name].inside())
@@ -77,27 +77,27 @@ func testKeepsChangingRaftLog(t *testing.T) {
 		}
 		return nil
 	})
-	member.shows(ref, leader.push(ref))
-	member.state(ref, "")
+	member.waitServes(ref, leader.push(ref))
+	member.waitRefState(ref, "")
 
 	restore := readOnlyRaftLog(t, member)
-	known, _ := member.Node.Catalog().Get(at(ref))
+	known, _ := member.Node.Catalog().Get(refOf(ref))
 	leader.push(ref)
 	eventually(t, "the leader publishes a push that the member can't replicate", func() error {
-		rec, _ := leader.Node.Catalog().Get(at(ref))
+		rec, _ := leader.Node.Catalog().Get(refOf(ref))
 		if disk := member.Node.DiskTrouble(); disk == nil || rec.GetRevision() == known.GetRevision() {
 			return fmt.Errorf("the leader has %v, the member's raft log: %v", rec, disk)
 		}
 		return nil
 	})
 	member.push(ref)
-	if pause := member.pause(ref, "disk-error"); pause < leastPause {
+	if pause := member.meanRetryPause(ref, "disk-error"); pause < leastPause {
 		t.Errorf("the next attempt follows after %v, want at least %v", pause, leastPause)
 	}
 
 	restore()
 	eventually(t, "both show the same", func() error {
-		if a, b, p := leader.shown(ref), member.shown(ref), member.refs.ToDo(at(ref)); a != b || p != nil {
+		if a, b, p := leader.servedDigest(ref), member.servedDigest(ref), member.refs.ToDo(refOf(ref)); a != b || p != nil {
 			return fmt.Errorf("%s and %s; pending: %v", a, b, p)
 		}
 		return nil
@@ -114,16 +114,16 @@ func testHoldsLateCatalog(t *testing.T) {
 	digests := []string{member.push("app/web:1"), member.push("app/web:2")}
 	eventually(t, "the member has both", func() error {
 		for i, digest := range digests {
-			if rec, _ := member.Node.Catalog().Get(at(fmt.Sprint("app/web:", i+1))); rec.GetTarget().GetDigest() != digest {
+			if rec, _ := member.Node.Catalog().Get(refOf(fmt.Sprint("app/web:", i+1))); rec.GetTarget().GetDigest() != digest {
 				return fmt.Errorf("it has %v", rec)
 			}
 		}
 		return nil
 	})
 	restore := readOnlyRaftLog(t, member)
-	won, _ := leader.Node.Catalog().Get(at("app/web:1"))
-	lost, _ := leader.Node.Catalog().Get(at("app/web:2"))
-	leader.must(&catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{NoteConflict: &catalogv1.NoteConflict{Conflict: &catalogv1.Conflict{
+	won, _ := leader.Node.Catalog().Get(refOf("app/web:1"))
+	lost, _ := leader.Node.Catalog().Get(refOf("app/web:2"))
+	leader.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{NoteConflict: &catalogv1.NoteConflict{Conflict: &catalogv1.Conflict{
 		Repository: "app/web", Tag: "1", Target: lost.GetTarget(), Site: member.Config.Site, Winner: digests[0], Revision: won.GetRevision(),
 		Reason: "pushed differently"}}}})
 	must(t, member.registry.Hold(t.Context(), "app/web", digests[1]))

@@ -24,15 +24,15 @@ func testKeepsChanging(t *testing.T) {
 	}
 	tree := runTree(t, map[string]*gate{"hq/gd": {url: serveHTTP(t, proxy)}}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
-	gd.shows("app/web:1", hq.push("app/web:1"))
+	gd.waitServes("app/web:1", hq.push("app/web:1"))
 	differ.Store(true)
 	digest := hq.push("app/web:1")
-	if pause := gd.pause("app/web:1", "keeps-changing"); pause < leastPause {
+	if pause := gd.meanRetryPause("app/web:1", "keeps-changing"); pause < leastPause {
 		t.Errorf("the next attempt follows after %v, want at least %v", pause, leastPause)
 	}
 	if n := asked.Load(); n > 100 {
 		t.Errorf("the registry was asked %d times", n)
 	}
 	differ.Store(false)
-	gd.shows("app/web:1", digest)
+	gd.waitServes("app/web:1", digest)
 }

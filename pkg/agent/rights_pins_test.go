@@ -23,7 +23,7 @@ import (
 func TestPins_WithinRoles(t *testing.T) { inWorld(t, testPinsWithinRoles) }
 
 func testPinsWithinRoles(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	shared, secret := registrytest.NewImage(1, []byte("shared")).Manifest, registrytest.NewImage(2, []byte("secret")).Manifest
 	for repo, m := range map[string]registry.Manifest{"prod/web": shared, "dev/web": shared, "secret/db": secret} {
 		eventually(t, repo+" is published", func() error {
@@ -34,7 +34,7 @@ func testPinsWithinRoles(t *testing.T) {
 	}
 	setRoles(t, f.hq.admin, role("admin", "alice"),
 		&catalogv1.AccessBinding{Role: "publisher", Users: []string{"ci"}, Repositories: []string{"prod/**"}})
-	ci := f.user("ci", f.hq)
+	ci := f.userClient("ci", f.hq)
 	for id, want := range map[string]string{
 		"dev/web@" + shared.Digest:      "pinned " + catalog.PinRef("prod/web", shared.Digest).String(),
 		"docker.io/db@" + secret.Digest: "skipped ",

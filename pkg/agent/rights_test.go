@@ -22,8 +22,8 @@ import (
 func TestRevoke_GrantsOnly(t *testing.T) { inWorld(t, testRevokeGrantsOnly) }
 
 func testRevokeGrantsOnly(t *testing.T) {
-	f := newIssuing(t, time.Hour)
-	alice, guest := f.user("alice", f.hq), f.user("guest", f.hq)
+	f := newIssuingFabric(t, time.Hour)
+	alice, guest := f.userClient("alice", f.hq), f.userClient("guest", f.hq)
 	eventually(t, "the grants apply", func() error {
 		_, err := alice.SetAccess(t.Context(), &adminv1.SetAccessRequest{Access: &catalogv1.Access{
 			Grants: []*catalogv1.Grant{{Groups: []string{"hq/gd"}, Repositories: []string{"app/**"}}}}})
@@ -45,16 +45,16 @@ func TestTokens_EndWithTheRightsOfTheirCreator(t *testing.T) {
 }
 
 func testTokensEndWithTheRightsOfTheirCreator(t *testing.T) {
-	f := newIssuing(t, time.Hour)
+	f := newIssuingFabric(t, time.Hour)
 	root := f.hq.admin
 	setRoles(t, root, role("admin", "alice"), role("operator", "bob", "hq/gd/**", "hq/hn/**"))
-	alice, bob := f.user("alice", f.hq), f.user("bob", f.hq)
+	alice, bob := f.userClient("alice", f.hq), f.userClient("bob", f.hq)
 	stolen, narrowed, kept := f.tokenOf(alice, "hq", "hq-b"), f.tokenOf(bob, "hq/hn", "hn-a"), f.tokenOf(bob, "hq/gd", "gd-a")
 	pasted := f.tokenOf(bob, "hq/gd", "gd-b")
 	if list, err := bob.Tokens(t.Context(), &adminv1.TokensRequest{}); err != nil || len(list.GetTokens()) != 3 {
 		t.Errorf("bob sees %v, %v", list, err)
 	}
-	if _, err := f.user("mallory", f.hq).Tokens(t.Context(), &adminv1.TokensRequest{}); status.Code(err) != codes.PermissionDenied {
+	if _, err := f.userClient("mallory", f.hq).Tokens(t.Context(), &adminv1.TokensRequest{}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("without a role: %v", err)
 	}
 	if _, err := bob.DeleteToken(t.Context(), &adminv1.DeleteTokenRequest{Key: pasted.Token.Key(), Group: "hq/gd"}); err != nil {
@@ -77,7 +77,7 @@ func testTokensEndWithTheRightsOfTheirCreator(t *testing.T) {
 	})
 	setRoles(t, root, role("admin", "alice"), role("operator", "bob"))
 	refused(narrowed)
-	for _, e := range []*enroll.Enrollment{kept, f.tokenOf(f.user("alice", f.hq), "hq/sc", "sc-a")} {
+	for _, e := range []*enroll.Enrollment{kept, f.tokenOf(f.userClient("alice", f.hq), "hq/sc", "sc-a")} {
 		if _, err := e.Enroll(t.Context()); err != nil {
 			t.Errorf("%s: %v", e.Site.Name, err)
 		}
@@ -106,12 +106,12 @@ func testApprovalGivenAgain(t *testing.T) {
 	}
 	must(t, steer("carol", catalog.SteerApprove))
 	setRoles(t, s, role("approver", "oidc:dave"), role("publisher", "oidc:paul"))
-	hq.reaches(id, catalog.RolloutPaused)
+	hq.waitPhase(id, catalog.RolloutPaused)
 	if err := steer("paul", catalog.SteerResume); err == nil || !strings.Contains(err.Error(), "needs a new approval") {
 		t.Errorf("a publisher resumes: %v", err)
 	}
 	must(t, steer("dave", catalog.SteerApprove))
-	hq.reaches(id, catalog.RolloutSoaking)
+	hq.waitPhase(id, catalog.RolloutSoaking)
 }
 
 func planOf(wave string) []byte {

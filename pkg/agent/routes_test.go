@@ -26,31 +26,31 @@ func testFallbackParents(t *testing.T) {
 	publish := func(n uint64) {
 		ref := fmt.Sprint("app/web:", n)
 		pushed[ref] = hq.push(ref, registrytest.NewImage(n, registrytest.Bytes(0, size), registrytest.Bytes(n, size)))
-		city.shows(ref, pushed[ref])
+		city.waitServes(ref, pushed[ref])
 	}
 	publish(1)
-	hq.quiet("app/web:1", pushed["app/web:1"])
+	hq.waitDeliveredEverywhere("app/web:1", pushed["app/web:1"])
 
 	a.kill()
 	b.kill()
-	carried := meter(t, hq.linkTo(city))
-	city.attachedTo("hq")
+	carried := startLinkMeter(t, hq.linkTo(city))
+	city.waitAttachedTo("hq")
 	publish(2)
 	publish(3)
 	carried(2*size, 0) // the layer that they share with the first image is there already
 
 	a.start()
 	b.start()
-	city.attachedTo("hq/gd")
+	city.waitAttachedTo("hq/gd")
 	for ref, digest := range pushed {
-		a.shows(ref, digest)
-		b.shows(ref, digest)
-		hq.quiet(ref, digest)
+		a.waitServes(ref, digest)
+		b.waitServes(ref, digest)
+		hq.waitDeliveredEverywhere(ref, digest)
 	}
-	carried = meter(t, hq.world.Link("hq/gd", "hq/gd/sz"))
+	carried = startLinkMeter(t, hq.world.Link("hq/gd", "hq/gd/sz"))
 	publish(4)
 	carried(size, 0)
-	if n := sum("fanout_tree_resyncs_sent_total", hq, a, b); n != 0 {
+	if n := sumMetric("fanout_tree_resyncs_sent_total", hq, a, b); n != 0 {
 		t.Errorf("%v resyncs were sent", n)
 	}
 }
@@ -75,32 +75,32 @@ func testFallbackScope(t *testing.T) {
 	publish := func(ref string, at ...*site) string {
 		digest := hq.push(ref, image(size, 1))
 		for _, s := range at {
-			s.shows(ref, digest)
+			s.waitServes(ref, digest)
 		}
 		return digest
 	}
 	web, _, db := publish("app/web:1", district, city, province), publish("app/api:1", province), publish("db/x:1")
 
 	city.kill()
-	fromHQ, fromProvince := meter(t, hq.linkTo(province)), meter(t, province.linkTo(district))
+	fromHQ, fromProvince := startLinkMeter(t, hq.linkTo(province)), startLinkMeter(t, province.linkTo(district))
 	resubscribe(`{repositories: [app/web, "db/**"]}`, district)
-	district.attachedTo("hq/gd")
-	district.shows("db/x:1", db)
-	province.shows("db/x:1", db)
+	district.waitAttachedTo("hq/gd")
+	district.waitServes("db/x:1", db)
+	province.waitServes("db/x:1", db)
 	fromHQ(size, 0)
 	fromProvince(size, 0)
 	publish("app/api:2", province)
 	publish("app/web:2", district, province)
-	must(t, district.gone("app/api:1"))
-	must(t, district.gone("app/api:2"))
+	must(t, district.checkGone("app/api:1"))
+	must(t, district.checkGone("app/api:2"))
 
-	fromCity := meter(t, city.linkTo(district))
+	fromCity := startLinkMeter(t, city.linkTo(district))
 	city.start()
-	district.attachedTo("hq/gd/sz")
-	city.shows("db/x:1", db)
+	district.waitAttachedTo("hq/gd/sz")
+	city.waitServes("db/x:1", db)
 	publish("app/web:2", district, city)
-	hq.quiet("db/x:1", publish("db/x:1", district))
-	hq.quiet("app/web:1", web)
+	hq.waitDeliveredEverywhere("db/x:1", publish("db/x:1", district))
+	hq.waitDeliveredEverywhere("app/web:1", web)
 	fromCity(2*size, 0)
 	if found := district.differences(&adminv1.VerifyRequest{Site: district.name}); found != nil {
 		t.Error(found)
@@ -119,29 +119,29 @@ func testCarrierLost(t *testing.T) {
 	link.Shape(8*world.Mbit, 5*time.Millisecond)
 	arrives := func(ref, digest string, down *site, start func(*site)) {
 		for _, s := range slices.DeleteFunc(slices.Clone(province), func(s *site) bool { return s == down }) {
-			s.shows(ref, digest)
+			s.waitServes(ref, digest)
 		}
 		start(down)
-		down.shows(ref, digest)
-		hq.quiet(ref, digest)
+		down.waitServes(ref, digest)
+		hq.waitDeliveredEverywhere(ref, digest)
 	}
 	startRegistry := func(s *site) { s.startRegistry(true) }
 
-	hq.quiet("app/web:0", hq.push("app/web:0", image(1<<10, 1)))
+	hq.waitDeliveredEverywhere("app/web:0", hq.push("app/web:0", image(1<<10, 1)))
 	root := all[hq.carrierOf(group, "")]
 	if !root.agent.Node.IsRoot() {
 		t.Errorf("the carrier %s is not the root", root.name)
 	}
 	root.killRegistry()
 	hq.carrierOf(group, root.name)
-	carried := meter(t, link)
+	carried := startLinkMeter(t, link)
 	arrives("app/web:1", hq.push("app/web:1", image(mib/4, 1)), root, startRegistry)
 	carried(mib/4, 0)
 
 	for i, fault := range []struct{ kill, start func(*site) }{
 		{func(s *site) { s.kill() }, (*site).start}, {func(s *site) { s.killRegistry() }, startRegistry},
 	} {
-		carrier, ref, carried := all[hq.carrierOf(group, "")], fmt.Sprint("app/big:", i), meter(t, link)
+		carrier, ref, carried := all[hq.carrierOf(group, "")], fmt.Sprint("app/big:", i), startLinkMeter(t, link)
 		before, digest := link.Forward.Bytes(), hq.push(ref, image(size, 1))
 		until(t, "half has crossed", func() bool { return link.Forward.Bytes() > before+size/2 })
 		fault.kill(carrier)
@@ -160,26 +160,26 @@ func testWitnessRoot(t *testing.T) {
 		spec{name: "gd-b", group: "hq/gd", own: true}, spec{name: "gd-w", group: "hq/gd", extra: witness},
 		spec{name: "sz-a", group: "hq/gd/sz"})
 	hq, a, b, w := all["hq-a"], all["gd-a"], all["gd-b"], all["gd-w"]
-	a.lead()
-	hq.treeSays("gd-a", "synced")
-	hq.treeSays("gd-w", "witness")
+	a.becomeRoot()
+	hq.waitSiteState("gd-a", "synced")
+	hq.waitSiteState("gd-w", "witness")
 	if _, err := w.admin.Lead(t.Context(), &adminv1.LeadRequest{Site: w.name}); err == nil {
 		t.Error("a witness may lead while registries work")
 	}
 	for _, s := range []*site{a, b} {
 		s.killRegistry()
-		hq.treeSays(s.name, "degraded", "registry: ")
+		hq.waitSiteState(s.name, "degraded", "registry: ")
 	}
-	w.lead()
+	w.becomeRoot()
 	digest := hq.push("app/web:1", image(1<<10, 1))
-	all["sz-a"].shows("app/web:1", digest)
+	all["sz-a"].waitServes("app/web:1", digest)
 	hq.carrierOf("hq/gd", w.name)
 	b.startRegistry(true)
 	until(t, "gd-b leads and carries", func() bool { return b.agent.Node.IsRoot() && hq.carrierOf("hq/gd", "") == b.name })
-	b.shows("app/web:1", digest)
+	b.waitServes("app/web:1", digest)
 	a.startRegistry(true)
-	a.shows("app/web:1", digest)
-	must(t, says(w.log.String(), "a witness transfers its leadership"))
+	a.waitServes("app/web:1", digest)
+	must(t, checkContains(w.log.String(), "a witness transfers its leadership"))
 }
 
 // A group without any registry still passes content on to the groups below, and each link carries it once.
@@ -188,10 +188,10 @@ func TestGroupOfWitnesses(t *testing.T) { inWorld(t, testGroupOfWitnesses) }
 func testGroupOfWitnesses(t *testing.T) {
 	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-w", group: "hq/gd", extra: witness},
 		spec{name: "sz-a", group: "hq/gd/sz"}, spec{name: "gz-a", group: "hq/gd/gz"})
-	carried := meter(t, all["hq-a"].linkTo(all["gd-w"]))
+	carried := startLinkMeter(t, all["hq-a"].linkTo(all["gd-w"]))
 	digest := all["hq-a"].push("app/web:1", image(mib, 2))
-	all["sz-a"].shows("app/web:1", digest)
-	all["gz-a"].shows("app/web:1", digest)
+	all["sz-a"].waitServes("app/web:1", digest)
+	all["gz-a"].waitServes("app/web:1", digest)
 	carried(2*mib, 0)
 }
 
@@ -203,14 +203,14 @@ func testBlobsCrossEachLinkOnce(t *testing.T) {
 	all := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"},
 		spec{name: "sz-a", group: "hq/gd/sz"})
 	hq, city := all["hq-a"], all["sz-a"]
-	all["gd-a"].lead()
+	all["gd-a"].becomeRoot()
 	hq.carrierOf("hq/gd", "gd-b")
 	links := []*world.Link{hq.world.Link("hq", "hq/gd"), hq.world.Link("hq/gd", "hq/gd/sz"), all["gd-a"].linkTo(all["gd-b"])}
 	links[0].Shape(8*world.Mbit, time.Millisecond)
 	crosses := func(content int64, images map[string]registrytest.Image, meanwhile ...func()) {
 		t.Helper()
 		for _, l := range links {
-			defer meter(t, l)(content, 0)
+			defer startLinkMeter(t, l)(content, 0)
 		}
 		for ref, img := range images {
 			hq.push(ref, img)
@@ -219,9 +219,9 @@ func testBlobsCrossEachLinkOnce(t *testing.T) {
 			f()
 		}
 		for ref, img := range images {
-			hq.quiet(ref, img.Manifest.Digest)
+			hq.waitDeliveredEverywhere(ref, img.Manifest.Digest)
 			for _, s := range all {
-				s.shows(ref, img.Manifest.Digest)
+				s.waitServes(ref, img.Manifest.Digest)
 			}
 		}
 	}
@@ -238,7 +238,7 @@ func testBlobsCrossEachLinkOnce(t *testing.T) {
 	})
 	crosses(size, images{"app/one:2": with(3, 3)})
 	crosses(0, images{"app/api:1": with(3, 3), "app/other:1": with(4, 3)})
-	if city.spooled(shared) || !all["gd-a"].spooled(shared) {
+	if city.hasSpooled(shared) || !all["gd-a"].hasSpooled(shared) {
 		t.Error("only a site from which others fetch should keep a second copy")
 	}
 }

@@ -32,26 +32,26 @@ func testScopes(t *testing.T) {
 		t.Helper()
 		time.Sleep(time.Minute)
 		for name := range sites {
-			hq.treeSays(name, "synced")
+			hq.waitSiteState(name, "synced")
 		}
 		for _, ref := range refs {
-			s.shows(ref, digests[ref])
+			s.waitServes(ref, digests[ref])
 		}
 	}
 	push(web, api, db)
 	has(province, web, api)
 	has(city, web)
-	must(t, province.gone(db))
-	must(t, city.gone(db))
+	must(t, province.checkGone(db))
+	must(t, city.checkGone(db))
 
 	// The city subscribes to more than its province has. So the province requests that, and shows it, too.
-	before := received(province)
+	before := receivedBytes(province)
 	subscribe(city, "app/web, db/**")
 	has(city, web, db)
 	has(province, db)
-	hq.where(db, "sz-a", inState("delivered"))
-	must(t, city.gone(api))
-	for _, got := range []float64{received(province) - before, received(city)} {
+	hq.waitRefStatus(db, "sz-a", inState("delivered"))
+	must(t, city.checkGone(api))
+	for _, got := range []float64{receivedBytes(province) - before, receivedBytes(city)} {
 		if got < size || got >= 2*size {
 			t.Errorf("a site has received %v bytes for one image of %d", got, size)
 		}
@@ -59,12 +59,12 @@ func testScopes(t *testing.T) {
 
 	old := digests[db]
 	subscribe(city, "app/web")
-	hq.where(db, "sz-a", inState("unsubscribed"))
+	hq.waitRefStatus(db, "sz-a", inState("unsubscribed"))
 	push(db, web)
 	has(city, web)
 	subscribe(province, `"**"`)
 	has(province, web, api, db)
-	city.shows(db, old)
+	city.waitServes(db, old)
 
 	// The province subscribes to less than its city, whose content still passes through it.
 	subscribe(province, "none/**")

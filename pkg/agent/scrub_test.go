@@ -21,8 +21,8 @@ func testScrubByRepository(t *testing.T) {
 	hq, gd := tree["hq"], tree["hq/gd"]
 	base, repos := make([]byte, 100_000), []string{"app/a", "app/b", "app/c"}
 	for _, repo := range repos {
-		gd.shows(repo+":1", hq.putArtifact(repo, "1", nil, right(base), right([]byte(repo))).GetDigest())
-		gd.state(repo+":1", "")
+		gd.waitServes(repo+":1", hq.putArtifact(repo, "1", nil, layerWithRightSize(base), layerWithRightSize([]byte(repo))).GetDigest())
+		gd.waitRefState(repo+":1", "")
 	}
 	x := gd.auditor
 	scrubbing := func() *audit.Scrubbing {
@@ -56,6 +56,6 @@ func testScrubByRepository(t *testing.T) {
 		}
 	}
 	for _, repo := range repos {
-		gd.hasBlob(repo, digest)
+		gd.waitBlob(repo, digest)
 	}
 }

@@ -23,7 +23,7 @@ func testSeedRights(t *testing.T) {
 	alice, ctx := f.alice(f.second), t.Context()
 	for _, f.image = range []string{"app/web:1", "team/api:1"} {
 		f.push(f.second)
-		eventually(t, "the publish", func() error { return drained(alice.Publish(ctx, &adminv1.PublishRequest{Ref: f.image})) })
+		eventually(t, "the publish", func() error { return drainStream(alice.Publish(ctx, &adminv1.PublishRequest{Ref: f.image})) })
 	}
 	if _, err := alice.SetAccess(ctx, &adminv1.SetAccessRequest{Access: &catalogv1.Access{Bindings: []*catalogv1.AccessBinding{
 		{Role: "admin", Users: []string{"alice"}}, {Role: "publisher", Users: []string{"bob"}, Repositories: []string{"team/**"}},
@@ -46,13 +46,13 @@ func testSeedRights(t *testing.T) {
 		ref, digestOf string
 		want          codes.Code
 	}{{"team/api:1", "team/api:1", codes.OK}, {"app/web:1", "app/web:1", codes.PermissionDenied}, {"team/api:1", "app/web:1", codes.NotFound}} {
-		rec, _ := f.second.Node.Catalog().Get(at(tt.digestOf))
-		err := drained(bob.ReadSeed(ctx, &seedv1.ReadSeedRequest{Ref: tt.ref, Digest: rec.GetTarget().GetDigest(), Manifest: true}))
+		rec, _ := f.second.Node.Catalog().Get(refOf(tt.digestOf))
+		err := drainStream(bob.ReadSeed(ctx, &seedv1.ReadSeedRequest{Ref: tt.ref, Digest: rec.GetTarget().GetDigest(), Manifest: true}))
 		if status.Code(err) != tt.want {
 			t.Errorf("%+v: %v", tt, err)
 		}
 	}
-	if err := drained(bob.ImportSeed(ctx)); status.Code(err) != codes.PermissionDenied {
+	if err := drainStream(bob.ImportSeed(ctx)); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("import: %v", err)
 	}
 }

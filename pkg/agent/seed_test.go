@@ -28,7 +28,7 @@ func testSeed(t *testing.T) {
 		spec{name: "gd-b", group: "hq/gd", extra: small}, spec{name: "sz-a", group: "hq/gd/sz"})
 	hq, below := sites["hq-a"], []*site{sites["gd-a"], sites["gd-b"], sites["sz-a"]}
 	base, first, second, harmed := registrytest.Bytes(1, layer), registrytest.Bytes(2, layer), registrytest.Bytes(3, layer), registrytest.Bytes(4, layer)
-	hq.quiet("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, base)))
+	hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", registrytest.NewImage(1, base)))
 	hq.stopLink("hq/gd")
 	damaged := hq.push("app/db:1", registrytest.NewImage(2, harmed, first))
 	split := hq.push("app/web:2", registrytest.NewImage(3, base, first, second))
@@ -52,15 +52,15 @@ func testSeed(t *testing.T) {
 		t.Errorf("the first disk: %v", got)
 	}
 	for _, s := range below {
-		s.shows("app/model:1", model)
-		must(t, s.gone("app/web:2"))
+		s.waitServes("app/model:1", model)
+		must(t, s.checkGone("app/web:2"))
 	}
 	if got := sites["gd-b"].importSeed(seedDisk{registry.DigestOf(second): second}); len(got[seedv1.ImportSeedResponse_KIND_IMPORTED]) != 1 {
 		t.Errorf("the second disk: %v", got)
 	}
 	for _, s := range below {
-		s.shows("app/web:2", split)
-		must(t, s.gone("app/db:1"))
+		s.waitServes("app/web:2", split)
+		must(t, s.checkGone("app/db:1"))
 	}
 	left, err := sites["gd-b"].listSeed("")
 	if err != nil || len(left) != 1 || len(left[0].GetBlobs()) != 1 || left[0].GetBlobs()[0].GetDigest() != registry.DigestOf(harmed) {
@@ -71,8 +71,8 @@ func testSeed(t *testing.T) {
 	before := link.Bytes()
 	_, err = hq.admin.SetBudgets(t.Context(), &adminv1.SetBudgetsRequest{})
 	must(t, err)
-	hq.quiet("app/db:1", damaged)
-	sites["sz-a"].shows("app/db:1", damaged)
+	hq.waitDeliveredEverywhere("app/db:1", damaged)
+	sites["sz-a"].waitServes("app/db:1", damaged)
 	if n := link.Bytes() - before; n < layer || n > layer+chatter || before > layer+2*chatter {
 		t.Errorf("the link carried %d bytes with the first image, and %d for the damaged blob; each has %d", before, n, layer)
 	}
@@ -96,21 +96,21 @@ func testSeedPastStoppedImages(t *testing.T) {
 		}
 	}
 	time.Sleep(2 * time.Minute)
-	if rate := carries(hq.world.Link("hq/gd", "hq/gd/sz"), 2*time.Minute); rate > 200 {
+	if rate := measureLinkRate(hq.world.Link("hq/gd", "hq/gd/sz"), 2*time.Minute); rate > 200 {
 		t.Errorf("the link to the city carries %.0f bytes a second", rate)
 	}
 	sites["gd-a"].importSeed(disk)
 	time.Sleep(30 * time.Second)
 	for i := 36; i < 48; i++ {
 		for _, name := range []string{"gd-a", "gd-b", "sz"} {
-			sites[name].shows(fmt.Sprintf("app/web-%d:1", i), images[fmt.Sprintf("app/web-%d:1", i)])
+			sites[name].waitServes(fmt.Sprintf("app/web-%d:1", i), images[fmt.Sprintf("app/web-%d:1", i)])
 		}
 	}
 	_, err := hq.admin.SetBudgets(t.Context(), &adminv1.SetBudgetsRequest{})
 	must(t, err)
 	time.Sleep(30 * time.Second)
 	for ref, digest := range images {
-		sites["sz"].shows(ref, digest)
+		sites["sz"].waitServes(ref, digest)
 	}
 }
 
@@ -124,7 +124,7 @@ func testSeedWhatIsLacking(t *testing.T) {
 		spec{name: "sz", group: "hq/gd/sz", extra: "subscribe: {repositories: [city/**], tags: {exclude: ['*-dev']}}\n"})
 	hq, gd := sites["hq"], sites["gd"]
 	hq.stopLink("hq/gd")
-	hq.stage()
+	hq.setStagedPolicy()
 	_, err := hq.admin.SetAccess(t.Context(), &adminv1.SetAccessRequest{Force: true, Access: &catalogv1.Access{
 		Grants: []*catalogv1.Grant{{Groups: []string{"hq/gd"}, Repositories: []string{"app/**", "prod/**", "city/**"}}}}})
 	must(t, err)
@@ -144,7 +144,7 @@ func testSeedWhatIsLacking(t *testing.T) {
 	hq.push("prod/api:1", staged)
 	hq.push("city/map:1", lacks(image(100, 1))) // only the city keeps it
 	hq.push("city/map:2", lacks(image(100, 1)))
-	_, err = hq.publishes(&adminv1.PublishRequest{Ref: "app/pinned@" + hq.pushByDigest("app/pinned", lacks(image(100, 1)))})
+	_, err = hq.publish(&adminv1.PublishRequest{Ref: "app/pinned@" + hq.pushByDigest("app/pinned", lacks(image(100, 1)))})
 	must(t, err)
 	time.Sleep(10 * time.Second)
 	hq.purge("app/leak:1")
@@ -167,6 +167,6 @@ func testSeedWhatIsLacking(t *testing.T) {
 	}
 	for group, words := range map[string]string{"hq/xz": "start that agent first", "hq": "is not below"} {
 		_, err := hq.listSeed(group)
-		must(t, says(fmt.Sprint(err), words))
+		must(t, checkContains(fmt.Sprint(err), words))
 	}
 }

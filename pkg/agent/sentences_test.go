@@ -30,7 +30,7 @@ func TestSentences_Backlog(t *testing.T) {
 			hq.push(fmt.Sprint("app/other", n, ":1"), image(400<<10, 1))
 		}
 		eventually(t, "a ref waits for its turn", func() error {
-			doc, err := ask[view.Pending](hq, "pending?site=gd")
+			doc, err := getDocument[view.Pending](hq, "pending?site=gd")
 			for _, p := range doc.Refs {
 				if p.State == "waiting" && p.Reason == "other images are fetched first" {
 					return hasID(p.Sentences.Reason, "wait-permit")
@@ -46,10 +46,10 @@ func TestSentences_BudgetAbove(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
 		hq := sites["hq"]
-		hq.treeSays("sz", "synced")
+		hq.waitSiteState("sz", "synced")
 		hq.stopLink("hq/gd")
 		hq.push("app/web:1", image(256<<10, 1))
-		hq.where("app/web:1", "sz", func(s view.Site) error { return hasID(s.Sentences.Summary, "budget-stops") })
+		hq.waitRefStatus("app/web:1", "sz", func(s view.Site) error { return hasID(s.Sentences.Summary, "budget-stops") })
 		answer, err := hq.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:1", Site: "sz"})
 		must(t, err)
 		why := view.WhyOf(answer)

@@ -30,16 +30,16 @@ func TestApply_OlderCommit(t *testing.T) {
 			hq, warning := sites[name], name+"/** no longer needs an approval; the next push goes live"
 			newer := older + settingDoc("Policy", "pay", "{repositories: ["+name+"/**], delivery: staged, approval: required}")
 			hq.applyFile(newer, "--prune")
-			must(t, says(hq.applyFile(older, "--prune", "--dry-run"), warning))
+			must(t, checkContains(hq.applyFile(older, "--prune", "--dry-run"), warning))
 			if log := hq.auditMessages(); strings.Contains(log, warning) {
 				t.Errorf("the dry run is in the audit log:\n%s", log)
 			}
-			must(t, says(hq.applyFile(older, "--prune"), warning))
+			must(t, checkContains(hq.applyFile(older, "--prune"), warning))
 
 			hq.applyFile(newer)
 			resp, err := hq.admin.SetPolicies(t.Context(), &adminv1.SetPoliciesRequest{Remove: []string{"pay"}})
-			must(t, errors.Join(err, says(fmt.Sprint(resp.GetWarnings()), warning)))
-			must(t, says(hq.auditMessages(), "ApplySettings warning: "+warning, "SetPolicies warning: "+warning))
+			must(t, errors.Join(err, checkContains(fmt.Sprint(resp.GetWarnings()), warning)))
+			must(t, checkContains(hq.auditMessages(), "ApplySettings warning: "+warning, "SetPolicies warning: "+warning))
 		}
 
 		hq, many := sites["hq-a"], ""
@@ -64,7 +64,7 @@ func TestApply_AuditNamesWhatChanged(t *testing.T) {
 			settingDoc("Plan", "p", "{waves: [{name: all, groups: ['**']}]}")
 		hq.applyFile(stays + settingDoc("Group", "g", "{groups: [hq/a]}"))
 		before := hq.auditMessages()
-		must(t, says(before, "SetBudgets b created", "SetPolicies shop created", "SetPlan p created",
+		must(t, checkContains(before, "SetBudgets b created", "SetPolicies shop created", "SetPlan p created",
 			"SetGroupConfigs g created", "SetAccess access"))
 
 		hq.applyFile(stays, "--prune-all", "--dry-run")
@@ -84,20 +84,20 @@ func TestApply_PartOfADirectory(t *testing.T) {
 		groups := settingDoc("Group", "sz", "{groups: [hq/sz], subscribe: {keep: 0}}") + general
 		hq.applyFile(groups)
 		first := hq.push("app/web:1", image(100, 1))
-		sz.shows("app/web:1", first)
-		sz.shows("app/web:2", hq.push("app/web:2", image(100, 1)))
-		must(t, says(hq.applyFile(general), "Nothing to change"))
+		sz.waitServes("app/web:1", first)
+		sz.waitServes("app/web:2", hq.push("app/web:2", image(100, 1)))
+		must(t, checkContains(hq.applyFile(general), "Nothing to change"))
 		time.Sleep(3 * time.Minute)
-		sz.shows("app/web:1", first)
+		sz.waitServes("app/web:1", first)
 
 		hq.applyFile(settingDoc("Budget", "fill", "{groups: [hq/sz], link: [{rate: 0}]}"))
 		time.Sleep(10 * time.Second)
 		waits := hq.push("app/web:3", image(100, 1))
-		must(t, says(hq.applyFile(groups, "--prune"), "Budget fill stays"))
+		must(t, checkContains(hq.applyFile(groups, "--prune"), "Budget fill stays"))
 		time.Sleep(time.Minute)
-		must(t, sz.gone("app/web:3"))
-		must(t, says(hq.applyFile(groups, "--prune-all"), "Budget fill deleted", "hq/sz: budget fill no longer shuts the link"))
-		sz.shows("app/web:3", waits)
+		must(t, sz.checkGone("app/web:3"))
+		must(t, checkContains(hq.applyFile(groups, "--prune-all"), "Budget fill deleted", "hq/sz: budget fill no longer shuts the link"))
+		sz.waitServes("app/web:3", waits)
 	})
 }
 
@@ -170,7 +170,7 @@ func TestApply_AnyPartChangesNothing(t *testing.T) {
 		if after := hq.storedSettings(); after.Checksum() != before.Checksum() || !proto.Equal(after.Access, before.Access) {
 			return fmt.Errorf("the settings have changed:\n%s", out)
 		}
-		return says(out, "Nothing to change")
+		return checkContains(out, "Nothing to change")
 	})
 }
 
@@ -267,8 +267,8 @@ func TestApply_Together(t *testing.T) {
 // TestApply_DryRunOfAViewer: the check of a merge request refuses the roles that the admin's job would refuse.
 func TestApply_DryRunOfAViewer(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
-		f := newIssuing(t, time.Hour)
-		ann, viewer := f.user("ann", f.hq), f.user("ci", f.hq)
+		f := newIssuingFabric(t, time.Hour)
+		ann, viewer := f.userClient("ann", f.hq), f.userClient("ci", f.hq)
 		roles := func(spec string, flags ...string) *adminv1.ApplySettingsRequest {
 			return applyRequest(t, settingDoc("Access", "access", spec), flags...)
 		}

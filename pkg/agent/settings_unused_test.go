@@ -16,8 +16,8 @@ func TestSettingsThatSelectNothing(t *testing.T) {
 		sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "hn", group: "hq/hn"})
 		hq, ctx := sites["hq-a"], t.Context()
 		digest := hq.push("app/web:1", image(100, 1))
-		sites["gd"].shows("app/web:1", digest)
-		sites["hn"].shows("app/web:1", digest)
+		sites["gd"].waitServes("app/web:1", digest)
+		sites["hn"].waitServes("app/web:1", digest)
 
 		link := []*catalogv1.RatePeriod{{Days: 127, To: 24 * 60, Rate: 2e6}}
 		budgets, err1 := hq.admin.SetBudgets(ctx, &adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{
@@ -33,10 +33,10 @@ func TestSettingsThatSelectNothing(t *testing.T) {
 		want := []string{"budget first: hq/hainn matches no group", "the earlier budget first takes hq/gd", "8 hours behind UTC",
 			"policy p: prod.* matches no repository now (it looks like a regular expression", "hq/hb",
 			"grant 1 of the access table: hq/nh matches no group", "bsae/* matches no repository"}
-		must(t, says(fmt.Sprint(budgets.GetWarnings(), policies.GetWarnings(), plans.GetWarnings(), access.GetWarnings()), want...))
+		must(t, checkContains(fmt.Sprint(budgets.GetWarnings(), policies.GetWarnings(), plans.GetWarnings(), access.GetWarnings()), want...))
 
-		must(t, hq.warnsOf(want...))
-		sites["hn"].shows("app/web:2", hq.push("app/web:2", image(100, 1)))
+		must(t, hq.checkWarnings(want...))
+		sites["hn"].waitServes("app/web:2", hq.push("app/web:2", image(100, 1)))
 	})
 }
 
@@ -45,7 +45,7 @@ func TestBudgetsWithoutALink(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"}, spec{name: "sz", group: "hq/gd/sz"})
 		hq, rate := sites["hq"], []*catalogv1.RatePeriod{{Days: 127, To: 24 * 60, Rate: 2e6}}
-		hq.quiet("app/web:1", hq.push("app/web:1", image(100, 1)))
+		hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", image(100, 1)))
 		until(t, "the catalog has the city", func() bool { _, ok := hq.agent.Node.Catalog().Group("hq/gd/sz"); return ok })
 		for _, c := range []struct {
 			groups         string
@@ -62,7 +62,7 @@ func TestBudgetsWithoutALink(t *testing.T) {
 		} {
 			r, err := hq.admin.SetBudgets(t.Context(), &adminv1.SetBudgetsRequest{Budgets: []*catalogv1.Budget{
 				{Name: "b", Groups: strings.Fields(c.groups), Link: c.link, Children: c.children}}})
-			if err := errors.Join(err, says(fmt.Sprint(r.GetWarnings()), c.want...), hq.warnsOf(c.want...)); err != nil {
+			if err := errors.Join(err, checkContains(fmt.Sprint(r.GetWarnings()), c.want...), hq.checkWarnings(c.want...)); err != nil {
 				t.Errorf("%s: %v", c.groups, err)
 			}
 		}
@@ -76,10 +76,10 @@ func TestSubscriptionsThatSelectNothing(t *testing.T) {
 		hq := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", extra: "subscribe: {repositories: ['app/*']}\n"},
 			spec{name: "sz", group: "hq/gd/sz", extra: typo}, spec{name: "hn", group: "hq/hn", extra: typo},
 			spec{name: "hb", group: "hq/hb", extra: "subscribe: {tags: {include: ['relase-*']}}\n"})["hq"]
-		must(t, hq.warnsOf()) // the catalog is empty
+		must(t, hq.checkWarnings()) // the catalog is empty
 		hq.push("app/web:v1", image(100, 1))
 		eventually(t, "doctor names them", func() error {
-			return hq.warnsOf("subscribe.repositories of hq/gd/sz, hq/hn: prdo/** matches no repository now",
+			return hq.checkWarnings("subscribe.repositories of hq/gd/sz, hq/hn: prdo/** matches no repository now",
 				"subscribe.tags of hq/hb selects no tag now")
 		})
 	})

@@ -36,7 +36,7 @@ func TestNewestPushIsGone(t *testing.T) {
 			g.lost = true
 			m := newMaster(t, g.url, "")
 			m.cfg.Mode, m.cfg.Publish.Deletes = tt.mode, "propagate"
-			m.start().ready()
+			m.start().waitReady()
 			l := &live{Agent: m.Agent, t: t, reg: strings.TrimPrefix(url, "http://")}
 			image := func(tag, content string) string {
 				l.putBlob("app/oops", []byte(content))
@@ -46,8 +46,8 @@ func TestNewestPushIsGone(t *testing.T) {
 						"digest": registry.DigestOf([]byte(content)), "size": len(content)},
 					"annotations": map[string]string{"first": fmt.Sprint(tag == "1" || tt.alias)},
 				})
-				m.publishes("app/oops:" + tag)
-				l.state("app/oops:"+tag, "")
+				m.waitPublished("app/oops:" + tag)
+				l.waitRefState("app/oops:"+tag, "")
 				return digest
 			}
 			image("1", "{}")
@@ -57,7 +57,7 @@ func TestNewestPushIsGone(t *testing.T) {
 			}
 			digest := image("leak", secret)
 			if !tt.blobsStay {
-				g.refuses(under("/v2/app/oops/blobs/" + registry.DigestOf([]byte(secret))))
+				g.refuseRequests(pathHasPrefix("/v2/app/oops/blobs/" + registry.DigestOf([]byte(secret))))
 			}
 			deleted := digest
 			if tt.tagOnly {
@@ -65,14 +65,14 @@ func TestNewestPushIsGone(t *testing.T) {
 			}
 			l.request("DELETE", "/v2/app/oops/manifests/"+deleted, "", nil)
 			if !tt.isDeletion || tt.notifiedLate {
-				l.state("app/oops:leak", "accepted", "would deliver "+digest)
+				l.waitRefState("app/oops:leak", "accepted", "would deliver "+digest)
 			}
 			if tt.notifiedLate {
 				m.handleEvent(t.Context(), registry.Event{Action: registry.ActionDelete, Repository: "app/oops", Digest: digest})
 			}
 			eventually(t, "the deletion is listed or not", func() error {
-				rec, _ := m.desired.Record(at("app/oops:leak"))
-				listed := m.Node.Catalog().Deletion(at("app/oops:leak"), m.cfg.Site) != nil || catalog.Tombstone(rec)
+				rec, _ := m.desired.Record(refOf("app/oops:leak"))
+				listed := m.Node.Catalog().Deletion(refOf("app/oops:leak"), m.cfg.Site) != nil || catalog.Tombstone(rec)
 				if listed != tt.isDeletion {
 					return fmt.Errorf("listed: %t", listed)
 				}

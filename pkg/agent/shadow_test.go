@@ -42,8 +42,8 @@ func testShadow(t *testing.T) {
 	delivered := func(ref, digest string) {
 		t.Helper()
 		eventually(t, ref+" is at both", func() error {
-			rec, _ := gd.Node.Catalog().Get(at(ref))
-			if p := gd.refs.Pending(at(ref)); rec.GetTarget().GetDigest() != digest || p != nil || b.Tag(at(ref).Repository, at(ref).Tag) != digest {
+			rec, _ := gd.Node.Catalog().Get(refOf(ref))
+			if p := gd.refs.Pending(refOf(ref)); rec.GetTarget().GetDigest() != digest || p != nil || b.Tag(refOf(ref).Repository, refOf(ref).Tag) != digest {
 				return fmt.Errorf("the catalog has %v, and the site reports %v", rec, p)
 			}
 			return nil
@@ -52,12 +52,12 @@ func testShadow(t *testing.T) {
 	delivered("app/web:1", hq.push("app/web:1"))
 	a.HoldReplication(true)
 	second, base := hq.push("app/web:2"), hq.push("base/os:1")
-	gd.state("app/web:2", "accepted", "would deliver "+second)
-	gd.state("base/os:1", "accepted", "would deliver "+base)
+	gd.waitRefState("app/web:2", "accepted", "would deliver "+second)
+	gd.waitRefState("base/os:1", "accepted", "would deliver "+base)
 	if checks := gd.doctor.CheckRights(t.Context()); len(checks) != 2 || checks[0].State != "ok" || checks[1].State != "ok" {
 		t.Errorf("doctor: %+v", checks)
 	}
-	if writes := append(changed(a), changed(b)...); len(writes) > 0 {
+	if writes := append(changingRequests(a), changingRequests(b)...); len(writes) > 0 {
 		t.Errorf("fanout sent %q", writes)
 	}
 
@@ -89,13 +89,13 @@ func testShadow(t *testing.T) {
 	if got := hq.preflight("app/web:2"); got != "" {
 		t.Errorf("a promotion of what is taken over says: %s", got)
 	}
-	gd.state("base/os:1", "accepted", "would deliver "+base)
-	if b.Tag("base/os", "1") != "" || len(changed(a)) > 0 {
+	gd.waitRefState("base/os:1", "accepted", "would deliver "+base)
+	if b.Tag("base/os", "1") != "" || len(changingRequests(a)) > 0 {
 		t.Error("fanout changed what it has not taken over")
 	}
 	takeOver(true)
 	third := hq.push("app/web:3")
-	gd.state("app/web:3", "accepted", "would deliver "+third)
+	gd.waitRefState("app/web:3", "accepted", "would deliver "+third)
 	a.HoldReplication(false)
 	delivered("app/web:3", third)
 }
@@ -121,7 +121,7 @@ func testShadowOtherNames(t *testing.T) {
 	shows := func(tag, digest string) {
 		t.Helper()
 		eventually(t, tag+" is in the city", func() error {
-			if p := sz.refs.Pending(at("app/web:" + tag)); p != nil || b.Tag("hq/web", tag) != digest || c.Tag("city/web", tag) != digest {
+			if p := sz.refs.Pending(refOf("app/web:" + tag)); p != nil || b.Tag("hq/web", tag) != digest || c.Tag("city/web", tag) != digest {
 				return fmt.Errorf("the province has %q, the city %q, and reports %v", b.Tag("hq/web", tag), c.Tag("city/web", tag), p)
 			}
 			return nil
@@ -136,12 +136,12 @@ func testShadowOtherNames(t *testing.T) {
 	shows("1", hq.push("app/web:1"))
 	b.HoldReplication(true)
 	second := hq.push("app/web:2")
-	sz.state("app/web:2", "accepted", "would deliver "+second)
+	sz.waitRefState("app/web:2", "accepted", "would deliver "+second)
 	if _, err := hq.admin.TakeOver(t.Context(), &adminv1.TakeOverRequest{Rule: "to-sz@b", Sites: []string{sz.Config.Site}, Repositories: []string{"app/**"}}); err != nil {
 		t.Fatal(err)
 	}
 	shows("2", second)
-	if writes := append(changed(a), changed(b)...); len(writes) > 0 {
+	if writes := append(changingRequests(a), changingRequests(b)...); len(writes) > 0 {
 		t.Errorf("fanout sent %q to Harbors that it has not taken over", writes)
 	}
 }
@@ -151,17 +151,17 @@ func testShadowOtherNames(t *testing.T) {
 func TestShadow_Ends(t *testing.T) { inWorld(t, testShadowEnds) }
 
 func testShadowEnds(t *testing.T) {
-	c := newCounting(t, embeddedRegistry(t))
+	c := newCountingRegistry(t, embeddedRegistry(t))
 	m := newMaster(t, c.url, "")
 	m.cfg.Mode, m.cfg.Publish.Deletes = config.ModeShadow, "propagate"
-	m.start().ready()
-	c.put(t, "app/web", "1", note("one"))
-	gone := c.put(t, "app/api", "1", note("api"))
-	m.publishes("app/web:1", "app/api:1")
-	two := c.put(t, "app/web", "1", note("two"))
+	m.start().waitReady()
+	c.put(t, "app/web", "1", annotatedIndex("one"))
+	gone := c.put(t, "app/api", "1", annotatedIndex("api"))
+	m.waitPublished("app/web:1", "app/api:1")
+	two := c.put(t, "app/web", "1", annotatedIndex("two"))
 	target := func(ref, digest string) func() error {
 		return func() error {
-			if rec, _ := m.Node.Catalog().Get(at(ref)); catalog.TagDigest(rec) != digest {
+			if rec, _ := m.Node.Catalog().Get(refOf(ref)); catalog.TagDigest(rec) != digest {
 				return fmt.Errorf("the catalog has %v", rec)
 			}
 			return nil
@@ -169,12 +169,12 @@ func testShadowEnds(t *testing.T) {
 	}
 	eventually(t, "the second push is published", target("app/web:1", two))
 
-	c.put(t, "app/web", "1", note("one"))
+	c.put(t, "app/web", "1", annotatedIndex("one"))
 	direct := &live{t: t, reg: strings.TrimPrefix(c.direct, "http://")}
 	direct.request("DELETE", "/v2/app/api/manifests/"+gone, "", nil) // a backup lacks the manifest, too
 	for ref, digest := range map[string]string{"app/web:1": two, "app/api:1": gone} {
 		eventually(t, ref+" is reported", func() error {
-			if p := m.refs.Pending(at(ref)); p.GetState() != "accepted" {
+			if p := m.refs.Pending(refOf(ref)); p.GetState() != "accepted" {
 				return fmt.Errorf("%v", p)
 			}
 			return target(ref, digest)()
@@ -185,7 +185,7 @@ func testShadowEnds(t *testing.T) {
 	m.start()
 	for ref, digest := range map[string]string{"app/web:1": two, "app/api:1": gone} {
 		eventually(t, ref+" is as in the catalog", func() error {
-			if shown, err := m.registry.Observe(context.Background(), at(ref)); err != nil || shown != digest {
+			if shown, err := m.registry.Observe(context.Background(), refOf(ref)); err != nil || shown != digest {
 				return errors.Join(fmt.Errorf("the registry shows %s", shown), err)
 			}
 			return target(ref, digest)()

@@ -24,12 +24,12 @@ import (
 
 // besideOneHarbor starts the members a, b and c of a group, and other sites.
 func besideOneHarbor(t *testing.T, group string, others ...spec) *oneHarbor {
-	g := layBesideOneHarbor(t, group, others...)
+	g := prepareBesideOneHarbor(t, group, others...)
 	for _, s := range g.all {
 		s.start()
 	}
 	for _, s := range g.all {
-		s.ready()
+		s.waitReady()
 	}
 	return g
 }
@@ -71,10 +71,10 @@ func testOneHarborOverwritesNoPush(t *testing.T) {
 		t.Errorf("a push was taken for a rival: %v", c)
 	}
 	for i, digest := range last {
-		a.quiet(fmt.Sprint("app/web:", i), digest)
+		a.waitDeliveredEverywhere(fmt.Sprint("app/web:", i), digest)
 	}
-	a.publishesCopies("app/web:0", 1)
-	a.describesSharing("b", "a", "c")
+	a.publishAndRequireCopies("app/web:0", 1)
+	a.waitSharing("b", "a", "c")
 }
 
 // The result survives restarts while a member is down, and a member without data learns of that one from the third.
@@ -83,7 +83,7 @@ func TestOneHarbor_MemberIsDown(t *testing.T) { inWorld(t, testOneHarborMemberIs
 func testOneHarborMemberIsDown(t *testing.T) {
 	g := besideOneHarbor(t, "hq")
 	a, b, c := g.members[0], g.members[1], g.members[2]
-	a.quiet("app/web:1", a.push("app/web:1", image(200, 1)))
+	a.waitDeliveredEverywhere("app/web:1", a.push("app/web:1", image(200, 1)))
 	time.Sleep(time.Minute)
 	before := g.uploads(registry.MarkerRepository)
 	time.Sleep(2 * time.Minute)
@@ -99,33 +99,33 @@ func testOneHarborMemberIsDown(t *testing.T) {
 	c.supervised = true // so that it moves the damaged file aside
 	b.start()
 	c.start()
-	b.ready()
-	c.ready()
-	b.describesSharing("b", "a", "c")
-	b.describesSharing("c", "a", "b")
+	b.waitReady()
+	c.waitReady()
+	b.waitSharing("b", "a", "c")
+	b.waitSharing("c", "a", "b")
 	c.push("app/web:1", image(200, 1))
-	c.publishesCopies("app/web:1", 1)
+	c.publishAndRequireCopies("app/web:1", 1)
 }
 
 // A member that has no account yet can't be asked. publish does not wait for a second copy there, and no rollout fails.
 func TestOneHarbor_MemberWithoutAccount(t *testing.T) { inWorld(t, testOneHarborMemberWithoutAccount) }
 
 func testOneHarborMemberWithoutAccount(t *testing.T) {
-	g := layBesideOneHarbor(t, "hq")
+	g := prepareBesideOneHarbor(t, "hq")
 	a, c := g.members[0], g.members[2]
 	noAccount := fmt.Sprintf("registry: {type: harbor, url: %q}\n", g.URL)
 	c.settings = strings.Replace(c.settings, c.extra, noAccount, 1)
 	for _, s := range g.members {
 		s.start()
 	}
-	a.ready()
-	a.treeSays("c", "degraded")
-	a.describesSharing("a", "b")
+	a.waitReady()
+	a.waitSiteState("c", "degraded")
+	a.waitSharing("a", "b")
 	a.push("app/web:1", image(200, 1))
-	a.publishesCopies("app/web:1", 1)
-	a.promote("app/web:1", "stable", `{name: all, groups: ["**"]}`).in("succeeded", 1)
+	a.publishAndRequireCopies("app/web:1", 1)
+	a.promote("app/web:1", "stable", `{name: all, groups: ["**"]}`).waitPhase("succeeded", 1)
 	c.restartWith(noAccount, c.extra)
-	a.describesSharing("a", "b", "c")
+	a.waitSharing("a", "b", "c")
 }
 
 // The others speak for a member that is down, so that no command waits for it or refuses because of it.
@@ -135,12 +135,12 @@ func testOneHarborReleaseWithoutMember(t *testing.T) {
 	g := besideOneHarbor(t, "hq", spec{name: "gd-a", group: "hq/gd"})
 	a, b := g.members[0], g.members[1]
 	digest := a.push("app/web:1", image(200, 1))
-	a.quiet("app/web:1", digest)
+	a.waitDeliveredEverywhere("app/web:1", digest)
 	a.host.PowerOff()
 	a.kill()
-	b.treeSays("a", "unreachable")
-	b.promote("app/web:1", "stable", `{name: all, groups: ["**"], onOffline: wait}`).in("succeeded", 1)
-	b.quiet("app/web:stable", digest)
+	b.waitSiteState("a", "unreachable")
+	b.promote("app/web:1", "stable", `{name: all, groups: ["**"], onOffline: wait}`).waitPhase("succeeded", 1)
+	b.waitDeliveredEverywhere("app/web:stable", digest)
 	why, err := b.admin.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/web:stable", Site: "a"})
 	if err != nil || why.GetState() != "delivered" || len(why.GetNotes()) > 0 {
 		t.Errorf("why says %v, %v", why, err)
@@ -154,13 +154,13 @@ func testOneHarborHoldOfLostMember(t *testing.T) {
 	g := besideOneHarbor(t, "hq")
 	a, b := g.members[0], g.members[1]
 	digest := a.push("app/web:1", image(200, 1))
-	a.quiet("app/web:1", digest)
+	a.waitDeliveredEverywhere("app/web:1", digest)
 	a.stop()
 	_, err := b.admin.RemoveMember(t.Context(), &adminv1.RemoveMemberRequest{Site: "a"})
 	must(t, err)
 	g.SetTag("app/web", local.HoldTag(digest), digest)
 	eventually(t, "the hold goes", func() error {
-		return errors.Join(b.agent.sweeper.Sweep(t.Context(), true), b.gone("app/web:"+local.HoldTag(digest)))
+		return errors.Join(b.agent.sweeper.Sweep(t.Context(), true), b.checkGone("app/web:"+local.HoldTag(digest)))
 	})
 }
 
@@ -191,24 +191,24 @@ func testOneHarborCopyIsNotShared(t *testing.T) {
 	const ref = "app/web:1"
 	g, second := besideOneHarbor(t, "hq"), newHarbor(t, "copy")
 	a, c := g.members[0], g.members[2]
-	a.quiet(ref, a.push(ref, image(200, 1)))
+	a.waitDeliveredEverywhere(ref, a.push(ref, image(200, 1)))
 	time.Sleep(time.Minute)
 	c.stop()
 	copyImages(t, g.Registry, second)
 	newer := a.push(ref, image(200, 1))
-	a.publishesCopies(ref, 1)
+	a.publishAndRequireCopies(ref, 1)
 
 	c.restartWith(g.URL, second.URL)
 	c.registry = second.Client()
-	c.shows(ref, newer)
-	a.describesSharing("c")
-	a.describesSharing("a", "b")
-	a.publishesCopies(ref, 2)
+	c.waitServes(ref, newer)
+	a.waitSharing("c")
+	a.waitSharing("a", "b")
+	a.publishAndRequireCopies(ref, 2)
 
 	c.restartWith(second.URL, g.URL)
-	a.describesSharing("a", "b", "c")
-	a.quiet(ref, newer)
-	a.hasNoConflicts()
+	a.waitSharing("a", "b", "c")
+	a.waitDeliveredEverywhere(ref, newer)
+	a.requireNoConflicts()
 }
 
 // Only one member can't use the Harbor. It passes a publish on, and neither that nor a rollout waits for it.
@@ -219,12 +219,12 @@ func testOneHarborOneMemberIsCutOff(t *testing.T) {
 	broken.AddFault(harbortest.Fault{Status: http.StatusServiceUnavailable})
 	a := g.members[0]
 	behind := g.putProxyBefore(a)
-	a.quiet("app/web:1", a.push("app/web:1", image(200, 1)))
+	a.waitDeliveredEverywhere("app/web:1", a.push("app/web:1", image(200, 1)))
 	behind.Store(broken)
 	digest := a.push("app/web:2", image(200, 1))
-	a.publishesCopies("app/web:2", 1)
-	a.quiet("app/web:2", digest)
-	a.promote("app/web:2", "stable", `{name: all, groups: ["**"]}`).in("succeeded", 1)
+	a.publishAndRequireCopies("app/web:2", 1)
+	a.waitDeliveredEverywhere("app/web:2", digest)
+	a.promote("app/web:2", "stable", `{name: all, groups: ["**"]}`).waitPhase("succeeded", 1)
 }
 
 // The Harbor is restored from a backup that is newer than all that one member has seen, so its marker shows no loss.
@@ -236,12 +236,12 @@ func testOneHarborRestoredWhileMemberIsDown(t *testing.T) {
 	const ref = "app/web:1"
 	g, backup := besideOneHarbor(t, "hq", spec{name: "gd-a", group: "hq/gd"}), newHarbor(t, "backup")
 	a, c := g.members[0], g.members[2]
-	a.quiet(ref, a.push(ref, image(200, 1)))
+	a.waitDeliveredEverywhere(ref, a.push(ref, image(200, 1)))
 	time.Sleep(time.Minute)
 	c.stop()
 	copyImages(t, g.Registry, backup)
 	newer := a.push(ref, image(200, 1))
-	a.quiet(ref, newer)
+	a.waitDeliveredEverywhere(ref, newer)
 	time.Sleep(time.Minute)
 	for _, s := range g.members {
 		s.stop()
@@ -250,14 +250,14 @@ func testOneHarborRestoredWhileMemberIsDown(t *testing.T) {
 	for _, s := range g.members {
 		s.restartWith(g.URL, backup.URL)
 	}
-	c.ready()
+	c.waitReady()
 	if look, err := c.agent.admin.Look(t.Context(), ref); err != nil || look.GetFound() != "nothing" {
 		t.Errorf("a promotion would take the image of the backup for a push: %v, %v", look, err)
 	}
 	writable()
 	a.registry = backup.Client()
-	a.shows(ref, newer)
-	a.quiet(ref, newer)
+	a.waitServes(ref, newer)
+	a.waitDeliveredEverywhere(ref, newer)
 	if revision := a.agent.Node.Catalog().Position().GetRevision(); revision != 2 {
 		t.Errorf("two pushes have led to revision %d", revision)
 	}
@@ -281,17 +281,17 @@ func testOneHarborNameMovesToCopy(t *testing.T, group string) {
 	g, second := besideOneHarbor(t, group, above...), newHarbor(t, "copy")
 	hq, c := cmp.Or(g.all["hq-a"], g.members[0]), g.members[2]
 	behind := g.putProxyBefore(c)
-	hq.quiet(ref, hq.push(ref, image(200, 1)))
+	hq.waitDeliveredEverywhere(ref, hq.push(ref, image(200, 1)))
 	time.Sleep(time.Minute)
-	hq.describesSharing("c", "a", "b") // although its address differs
+	hq.waitSharing("c", "a", "b") // although its address differs
 
 	copyImages(t, g.Registry, second)
 	behind.Store(second)
 	c.registry = second.Client()
 	newer := hq.push(ref, image(200, 1))
-	c.shows(ref, newer)
-	hq.quiet(ref, newer)
-	hq.describesSharing("c")
+	c.waitServes(ref, newer)
+	hq.waitDeliveredEverywhere(ref, newer)
+	hq.waitSharing("c")
 }
 
 // Members with registry.shared keep it, whatever a probe says. The others follow them.
@@ -302,9 +302,9 @@ func testOneHarborKeyWins(t *testing.T) {
 	a, b, c := g.members[0], g.members[1], g.members[2]
 	a.restartWith("type: harbor", "shared: one, type: harbor")
 	until(t, "all have the name of the key", func() bool { return c.agent.Node.Catalog().Member("b").GetShared() == "one" })
-	c.describesSharing("a", "b", "c")
+	c.waitSharing("a", "b", "c")
 	b.restartWith("type: harbor", "shared: two, type: harbor")
-	c.describesSharing("a", "c")
+	c.waitSharing("a", "c")
 }
 
 // In a province, one member uploads each image. The others give its reason if that fails.
@@ -313,7 +313,7 @@ func TestOneHarbor_Province(t *testing.T) { inWorld(t, testOneHarborProvince) }
 func testOneHarborProvince(t *testing.T) {
 	g := besideOneHarbor(t, "hq/gd", spec{name: "hq-a", group: "hq"})
 	hq := g.all["hq-a"]
-	hq.quiet("app/web:1", hq.push("app/web:1", image(1<<10, 2)))
+	hq.waitDeliveredEverywhere("app/web:1", hq.push("app/web:1", image(1<<10, 2)))
 	if n := g.uploads("app/"); n != 3 {
 		t.Errorf("%d blobs were uploaded for two layers and a config", n)
 	}
@@ -322,14 +322,14 @@ func testOneHarborProvince(t *testing.T) {
 	began := time.Now()
 	hq.push("app/web:2", image(1<<10, 1))
 	for _, s := range g.members {
-		hq.where("app/web:2", s.name, func(w view.Site) error { return says(w.Cause, "quota") })
-		hq.whySays("app/web:2", s.name, "quota")
+		hq.waitRefStatus("app/web:2", s.name, func(w view.Site) error { return checkContains(w.Cause, "quota") })
+		hq.requireWhy("app/web:2", s.name, "quota")
 	}
 	rollout := hq.promote("app/web:2", "stable", `{name: all, groups: ["**"]}`)
 	eventually(t, "the rollout gives that reason for each member", func() (err error) {
 		for _, s := range hq.agent.overview.RolloutSites(t.Context(), false, hq.agent.Node.Catalog().Rollout(rollout.id)) {
 			if s.GetGroup() == "hq/gd" {
-				err = errors.Join(err, says(s.GetRefs()[0].GetTrouble().GetCause(), "quota"))
+				err = errors.Join(err, checkContains(s.GetRefs()[0].GetTrouble().GetCause(), "quota"))
 			}
 		}
 		return err
@@ -343,14 +343,14 @@ func testOneHarborProvince(t *testing.T) {
 func TestOneHarbor_ProbeIsRefused(t *testing.T) { inWorld(t, testOneHarborProbeIsRefused) }
 
 func testOneHarborProbeIsRefused(t *testing.T) {
-	all := lay(t, spec{name: "a", group: "hq", fake: true}, spec{name: "b", group: "hq", fake: true})
+	all := prepareSites(t, spec{name: "a", group: "hq", fake: true}, spec{name: "b", group: "hq", fake: true})
 	a, b := all["a"], all["b"]
 	b.faulty.AddFault(harbortest.Fault{Match: harbortest.On("POST", "fanout/marker"), Status: http.StatusForbidden, Code: "DENIED"})
 	a.start()
 	b.start()
-	a.ready()
+	a.waitReady()
 	digest := a.push("app/web:1", image(200, 1))
 	a.notify("app/web", "1", digest)
-	b.shows("app/web:1", digest)
-	must(t, says(fmt.Sprint(b.agent.doctor.Examine(t.Context())), "not known whether other members use this registry", "registry.shared"))
+	b.waitServes("app/web:1", digest)
+	must(t, checkContains(fmt.Sprint(b.agent.doctor.Examine(t.Context())), "not known whether other members use this registry", "registry.shared"))
 }

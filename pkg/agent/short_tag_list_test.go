@@ -16,10 +16,10 @@ func testShortTagList(t *testing.T) {
 	sites := start(t, spec{name: "hq-a", group: "hq", fake: true, extra: sweeps + "publish: {deletes: propagate}\n"},
 		spec{name: "gd-a", group: "hq/gd", fake: true, extra: sweeps})
 	hq, gd := sites["hq-a"], sites["gd-a"]
-	gd.shows("app/web:1.2", hq.push("app/web:1.2", image(1<<10, 1)))
-	gd.shows("app/web:2", hq.push("app/web:2", image(2<<10, 1)))
+	gd.waitServes("app/web:1.2", hq.push("app/web:1.2", image(1<<10, 1)))
+	gd.waitServes("app/web:2", hq.push("app/web:2", image(2<<10, 1)))
 	unlisted := hq.push("app/web:1.20", image(3<<10, 1))
-	gd.shows("app/web:1.20", unlisted)
+	gd.waitServes("app/web:1.20", unlisted)
 
 	for _, s := range sites {
 		s.faulty.AddFault(harbortest.Fault{Match: harbortest.On(http.MethodGet, "/v2/app/web/tags/list"),
@@ -27,10 +27,10 @@ func testShortTagList(t *testing.T) {
 	}
 	// A real deletion shows that the sweeps have acted on the short list.
 	must(t, hq.registry.DeleteTag(t.Context(), "app/web", "2"))
-	gd.loses("app/web:2")
-	gd.shows("app/later:1", hq.push("app/later:1", image(4<<10, 1)))
+	gd.waitGone("app/web:2")
+	gd.waitServes("app/later:1", hq.push("app/later:1", image(4<<10, 1)))
 
-	hq.shows("app/web:1.20", unlisted)
-	gd.shows("app/web:1.20", unlisted)
-	hq.where("app/web:1.20", "gd-a", inState("delivered"))
+	hq.waitServes("app/web:1.20", unlisted)
+	gd.waitServes("app/web:1.20", unlisted)
+	hq.waitRefStatus("app/web:1.20", "gd-a", inState("delivered"))
 }

@@ -19,7 +19,7 @@ func TestDeliveredWithItsSignature(t *testing.T) {
 		all := start(t, spec{name: "hq", group: "hq", fake: true, extra: "sweep: {interval: 1h}\n"},
 			spec{name: "gd", group: "hq/gd", fake: true, extra: "sweep: {interval: 20s}\ndrift: {deleted: accept}\n"})
 		hq, gd := all["hq"], all["gd"]
-		hq.treeSays("gd", "synced")
+		hq.waitSiteState("gd", "synced")
 		time.Sleep(time.Minute) // for the first sweep
 		accept := gd.faulty.AddFault(harbortest.Fault{Status: http.StatusBadRequest, Code: "MANIFEST_INVALID",
 			Match: func(r *http.Request) bool { return r.Method == http.MethodPut && strings.HasSuffix(r.URL.Path, ".sig") }})
@@ -29,22 +29,22 @@ func TestDeliveredWithItsSignature(t *testing.T) {
 
 		done := make(chan error, 1)
 		go func() {
-			_, err := hq.publishes(&adminv1.PublishRequest{Ref: "app/web:1", Wait: true})
+			_, err := hq.publish(&adminv1.PublishRequest{Ref: "app/web:1", Wait: true})
 			done <- err
 		}()
-		gd.shows("app/web:1", digest)
-		hq.where("app/web:1", "gd", inState("failed", "its signature "+tag+" is missing"))
-		why, err := ask[view.Why](hq, "why?ref=app/web:1&site=gd")
+		gd.waitServes("app/web:1", digest)
+		hq.waitRefStatus("app/web:1", "gd", inState("failed", "its signature "+tag+" is missing"))
+		why, err := getDocument[view.Why](hq, "why?ref=app/web:1&site=gd")
 		must(t, err)
-		must(t, says(why.Answer, "its signature "+tag+" is missing"))
+		must(t, checkContains(why.Answer, "its signature "+tag+" is missing"))
 		if len(done) > 0 {
 			t.Fatal("publish --wait has ended without the signature: ", <-done)
 		}
 		accept()
 		must(t, <-done)
-		gd.shows("app/web:"+tag, signature.Manifest.Digest)
+		gd.waitServes("app/web:"+tag, signature.Manifest.Digest)
 
 		gd.faulty.RemoveManifest("app/web", signature.Manifest.Digest)
-		hq.where("app/web:1", "gd", inState("accepted", "its signature "+tag+" is missing"))
+		hq.waitRefStatus("app/web:1", "gd", inState("accepted", "its signature "+tag+" is missing"))
 	})
 }

@@ -38,11 +38,11 @@ func withSigned(t *testing.T, atHQ string) (hq, gd *site, x signedIndex) {
 	for _, img := range x.parts {
 		hq.push(heldRepo+":"+img.Manifest.Digest, img)
 	}
-	hq.quiet(heldRef, hq.push(heldRef, index))
+	hq.waitDeliveredEverywhere(heldRef, hq.push(heldRef, index))
 	for _, signed := range x.parts[:2] {
 		signature, tag := image(100, 1), catalog.SignatureTags(signed.Manifest.Digest)[0]
 		x.parts, x.signatures[tag] = append(x.parts, signature), hq.push(heldRepo+":"+tag, signature)
-		hq.quiet(heldRepo+":"+tag, x.signatures[tag])
+		hq.waitDeliveredEverywhere(heldRepo+":"+tag, x.signatures[tag])
 	}
 	return hq, gd, x
 }
@@ -51,7 +51,7 @@ func withSigned(t *testing.T, atHQ string) (hq, gd *site, x signedIndex) {
 func (x signedIndex) collectAt(sites ...*site) {
 	for _, s := range sites {
 		for _, img := range x.parts {
-			s.collect(img)
+			s.collectImage(img)
 		}
 	}
 }
@@ -77,10 +77,10 @@ func (x signedIndex) returns(t *testing.T, action func(), sites ...*site) {
 	}
 	action()
 	for _, s := range sites {
-		eventually(t, "the image returns to "+s.name, func() error { return says(s.faulty.Tag(heldRepo, "stable"), x.digest) })
+		eventually(t, "the image returns to "+s.name, func() error { return checkContains(s.faulty.Tag(heldRepo, "stable"), x.digest) })
 	}
 	for tag, digest := range x.signatures {
-		sites[0].quiet(heldRepo+":"+tag, digest)
+		sites[0].waitDeliveredEverywhere(heldRepo+":"+tag, digest)
 	}
 }
 
@@ -91,14 +91,14 @@ func TestSignatures_Rollback(t *testing.T) {
 		t.Run(deletes, func(t *testing.T) {
 			inWorld(t, func(t *testing.T) {
 				hq, gd, x := withSigned(t, "publish: {deletes: "+deletes+"}\n")
-				hq.stage()
+				hq.setStagedPolicy()
 				p := hq.promote(heldRepo+":2@"+hq.push(heldRepo+":2", image(1000, 1)), "stable", `{name: all, groups: ["**"]}`)
-				p.in("succeeded", 1)
+				p.waitPhase("succeeded", 1)
 				x.collectAt(hq, gd)
 				time.Sleep(3 * time.Minute)
-				taken := received(hq, gd)
+				taken := receivedBytes(hq, gd)
 				x.returns(t, func() { p.steer("rollback") }, hq, gd)
-				if got := received(hq, gd) - taken; got > 0 {
+				if got := receivedBytes(hq, gd) - taken; got > 0 {
 					t.Errorf("%v bytes of blobs were taken for a rollback", got)
 				}
 			})
@@ -116,7 +116,7 @@ func TestSignatures_Undo(t *testing.T) {
 				hq, gd, x := withSigned(t, "publish: {deletes: "+c.deletes+"}\n")
 				if c.unpublish {
 					hq.unpublish(heldRef)
-					eventually(t, "it is deleted", func() error { return gd.gone(heldRef) })
+					eventually(t, "it is deleted", func() error { return gd.checkGone(heldRef) })
 					x.collectAt(gd)
 				}
 				x.collectAt(hq)
@@ -127,7 +127,7 @@ func TestSignatures_Undo(t *testing.T) {
 				}, hq, gd)
 				eventually(t, "the holds end", func() error {
 					for _, digest := range x.signatures {
-						if hold := local.HoldRef(registry.HeldRepository, heldRepo, digest); gd.gone(hold.String()) != nil {
+						if hold := local.HoldRef(registry.HeldRepository, heldRepo, digest); gd.checkGone(hold.String()) != nil {
 							return fmt.Errorf("%s is still there", hold)
 						}
 					}
@@ -146,7 +146,7 @@ func TestSignatures_Repair(t *testing.T) {
 		hq, gd, img := all["hq"], all["gd"], image(1000, 1)
 		referrer := registrytest.NewArtifact("application/x.signature", "signed", &img.Manifest)
 		hq.push(heldRepo+":"+referrer.Manifest.Digest, referrer)
-		hq.quiet(heldRef, hq.push(heldRef, img))
+		hq.waitDeliveredEverywhere(heldRef, hq.push(heldRef, img))
 		signedIndex{digest: img.Manifest.Digest, referrer: referrer.Manifest.Digest}.returns(t, func() {
 			gd.faulty.RemoveManifest(heldRepo, referrer.Manifest.Digest)
 			gd.faulty.RemoveManifest(heldRepo, img.Manifest.Digest)
@@ -160,12 +160,12 @@ func TestSignatures_NeverDelivered(t *testing.T) {
 		hq, gd, _ := withPullRules(t)
 		img := image(1000, 1)
 		tag := catalog.SignatureTags(img.Manifest.Digest)[0]
-		gd.rejects(tag)
-		hq.quiet(liveRef, hq.push(liveRef, img))
+		gd.rejectTag(tag)
+		hq.waitDeliveredEverywhere(liveRef, hq.push(liveRef, img))
 		hq.push("prod/web:"+tag, image(100, 2))
-		hq.where("prod/web:"+tag, "gd-a", inState("failed"))
-		gd.shows("prod/web:other", hq.push("prod/web:other", img))
-		hq.where("prod/web:other", "gd-a", inState("failed", "its signature "+tag))
+		hq.waitRefStatus("prod/web:"+tag, "gd-a", inState("failed"))
+		gd.waitServes("prod/web:other", hq.push("prod/web:other", img))
+		hq.waitRefStatus("prod/web:other", "gd-a", inState("failed", "its signature "+tag))
 	})
 }
 
@@ -174,11 +174,11 @@ func TestSignatures_NotPutBack(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		hq, gd, x := withSigned(t, "")
 		tag := catalog.SignatureTags(x.digest)[0]
-		gd.rejects(tag)
+		gd.rejectTag(tag)
 		gd.faulty.RemoveManifest(heldRepo, x.signatures[tag])
 		time.Sleep(time.Minute)
 		hq.push(heldRepo+":other", x.parts[1])
-		hq.where(heldRepo+":other", "gd", inState("failed"))
-		hq.whySays(heldRepo+":other", "gd", "its signature "+tag, "unknown media type")
+		hq.waitRefStatus(heldRepo+":other", "gd", inState("failed"))
+		hq.requireWhy(heldRepo+":other", "gd", "its signature "+tag, "unknown media type")
 	})
 }

@@ -49,7 +49,7 @@ func testSignedRecords(t *testing.T) {
 		"hq/gd/sz": fmt.Sprintf("trust: {root: %q, records: signed}\n", rootFile),
 	}, "hq", "hq/gd", "hq/gd/sz")
 	digest := tree["hq"].push("team/app:1")
-	tree["hq/gd"].shows("team/app:1", digest)
+	tree["hq/gd"].waitServes("team/app:1", digest)
 	sz := tree["hq/gd/sz"]
 	eventually(t, "the city says why it waits", func() error {
 		all, _ := sz.refs.AllPending()
@@ -58,7 +58,7 @@ func testSignedRecords(t *testing.T) {
 		}
 		return nil
 	})
-	if d := sz.shown("team/app:1"); d != "" {
+	if d := sz.servedDigest("team/app:1"); d != "" {
 		t.Errorf("the city shows %s", d)
 	}
 	eventually(t, "why and doctor name the key", func() error {
@@ -66,16 +66,16 @@ func testSignedRecords(t *testing.T) {
 		if err != nil || why.GetCause() != "record-unsigned" || why.GetExactCause() != "signing-key-expires" {
 			return fmt.Errorf("why says %v, %v", why, err)
 		}
-		return says(fmt.Sprint(sz.doctor.Examine(t.Context())), "{signed records fail", "causes.md#signing-key-expires")
+		return checkContains(fmt.Sprint(sz.doctor.Examine(t.Context())), "{signed records fail", "causes.md#signing-key-expires")
 	})
 	sign(2, time.Now().Add(time.Hour))
-	sz.shows("team/app:1", digest)
+	sz.waitServes("team/app:1", digest)
 	eventually(t, "the end of the key is one problem", func() error {
 		problems := tree["hq"].overview.Problems()
 		if strings.Count(fmt.Sprint(problems), "signing-key-expires:") != 1 {
 			return fmt.Errorf("the problems are %v", problems)
 		}
-		return says(fmt.Sprint(problems), "the signing key expires in", "[hq/gd hq/gd/sz]")
+		return checkContains(fmt.Sprint(problems), "the signing key expires in", "[hq/gd hq/gd/sz]")
 	})
 	logged, err := tree["hq"].Calls.Calls(time.Time{}, func(c calls.Call) bool { return c.Action == "ReplaceSigningKeys" })
 	if err != nil || len(logged) != 2 || !strings.HasPrefix(logged[1].Message, "list 2 names "+trust.KeyID(key.Public().(ed25519.PublicKey))+" until ") {

@@ -34,7 +34,7 @@ func (s *site) checkBuilds(images map[dailyBuild]registrytest.Image, today, hold
 		mustStay := isNewest || (isRecentRelease && age <= rollbacks)
 		mustGo := firstHoldsEnded && !isNewest && !isRecentRelease
 
-		stored := s.stores(img)
+		stored := s.storesImage(img)
 		if stored {
 			count++
 		}
@@ -58,7 +58,7 @@ func TestSpace_ManyBuilds_Long(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		const buildSize, cities = 512 << 10, "subscribe: {repositories: ['shop/**'], keep: 3}"
 		d := &smallDisk{size: size}
-		g := layBesideOneHarbor(t, "hq",
+		g := prepareBesideOneHarbor(t, "hq",
 			spec{name: "gd-a", group: "hq/guangdong"}, spec{name: "gd-b", group: "hq/guangdong"}, spec{name: "gd-c", group: "hq/guangdong"},
 			spec{name: "sz-a", group: "hq/guangdong/shenzhen"}, spec{name: "zh-a", group: "hq/guangdong/zhuhai", edit: d.mount})
 		// Rollouts end early in the night, and their holds end at noon. After whole days, a hold would end during the
@@ -69,14 +69,14 @@ func TestSpace_ManyBuilds_Long(t *testing.T) {
 			s.start()
 		}
 		for _, s := range g.all {
-			s.ready()
+			s.waitReady()
 		}
 		hq, city := g.members[0], g.all["zh-a"]
 		g.SetProject("shop", harbortest.Project{})
 		g.SetWebhooks("shop", g.Webhooks("app")...)
 		example, err := os.ReadFile("../../deploy/fabric/groups.yaml")
 		must(t, err)
-		must(t, says(string(example), cities))
+		must(t, checkContains(string(example), cities))
 		hq.applyGroups(false, "{groups: ['hq/*/*'], "+cities+"}")
 		hq.setPolicy(&catalogv1.Policy{Name: "shop", Repositories: []string{"shop/**"}, Delivery: "staged"})
 		waves := []string{"{name: south, groups: ['hq/guangdong/**'], soak: 5s}", "{name: rest, groups: ['**']}"}
@@ -88,7 +88,7 @@ func TestSpace_ManyBuilds_Long(t *testing.T) {
 		}
 		first := dailyBuild{day: 0, number: promotedBuild}
 		live := push(first)
-		hq.promote(first.ref(), "live", waves...).ends("succeeded")
+		hq.promote(first.ref(), "live", waves...).waitEnded("succeeded")
 		pulls := 0
 		stopPulls := wait.Repeat(t.Context(), 3*time.Second, func() {
 			pulls++
@@ -98,7 +98,7 @@ func TestSpace_ManyBuilds_Long(t *testing.T) {
 		})
 		defer stopPulls()
 
-		hq.shutByDay(city.group, days)
+		hq.openLinkOnlyAtNight(city.group, days)
 		var use, overhead []int64 // in KiB, at the end of each night; the overhead is the use without the layers
 		for day := range days {
 			morning, before := time.Now(), live
@@ -115,9 +115,9 @@ func TestSpace_ManyBuilds_Long(t *testing.T) {
 				t.Errorf("day %d: the link was not shut", day+1)
 			}
 			time.Sleep(time.Until(morning.Add(shortDay + shortNight)))
-			city.shows("shop/web:live", live)
-			rollout.ends("succeeded")
-			hq.treeSays(city.name, "synced")
+			city.waitServes("shop/web:live", live)
+			rollout.waitEnded("succeeded")
+			hq.waitSiteState(city.name, "synced")
 			used, _ := d.measure()
 			use = append(use, used>>10)
 			stored := city.checkBuilds(images, day+1, holdDays, builds)
@@ -128,6 +128,6 @@ func TestSpace_ManyBuilds_Long(t *testing.T) {
 		if grown := overhead[days-1] - slices.Max(overhead[:holdDays+1]); grown<<10 > buildSize {
 			t.Errorf("the overhead has grown by %d KiB after the first holds had ended", grown)
 		}
-		d.keptReserve(t)
+		d.requireReserveKept(t)
 	})
 }

@@ -18,23 +18,23 @@ func TestSpace_PreviousImageAndTheSpool(t *testing.T) {
 			hq, city, d := startSmallCity(t, "")
 			d.resize(5 * size)
 			previous := image(size, 1)
-			city.shows("shop/web:latest", hq.push("shop/web:latest", previous))
-			city.shows("shop/web:latest", hq.push("shop/web:latest", image(size, 1)))
+			city.waitServes("shop/web:latest", hq.push("shop/web:latest", previous))
+			city.waitServes("shop/web:latest", hq.push("shop/web:latest", image(size, 1)))
 			time.Sleep(time.Minute)
 
 			hq.linkTo(city).Shape(world.Mbit/4, time.Millisecond)
 			third := hq.push("shop/pay:1", image(size, 1))
 			time.Sleep(2 * time.Second)
 			fourth := hq.push("shop/cart:1", image(size, 1))
-			_, err := hq.publishes(&adminv1.PublishRequest{Ref: "shop/cart:1", Urgent: urgent})
+			_, err := hq.publish(&adminv1.PublishRequest{Ref: "shop/cart:1", Urgent: urgent})
 			must(t, err)
 
-			city.shows("shop/cart:1", fourth)
-			if overtook := city.gone("shop/pay:1") == nil; overtook != urgent {
+			city.waitServes("shop/cart:1", fourth)
+			if overtook := city.checkGone("shop/pay:1") == nil; overtook != urgent {
 				t.Errorf("the fourth image arrived before the third: %t, want %t", overtook, urgent)
 			}
-			city.shows("shop/pay:1", third)
-			if !urgent && !city.stores(previous) {
+			city.waitServes("shop/pay:1", third)
+			if !urgent && !city.storesImage(previous) {
 				t.Error("the previous image was removed, although all four fit")
 			}
 		})
@@ -52,7 +52,7 @@ func TestSpace_BrokenImageInTheSpool(t *testing.T) {
 		hq, city := sites["hq-a"], sites["c"]
 		hq.faulty.SetProject("app", harbortest.Project{})
 		for range 2 {
-			city.shows("app/web:latest", hq.push("app/web:latest", image(size, 1)))
+			city.waitServes("app/web:latest", hq.push("app/web:latest", image(size, 1)))
 		}
 		time.Sleep(time.Minute)
 
@@ -65,6 +65,6 @@ func TestSpace_BrokenImageInTheSpool(t *testing.T) {
 			_, err := city.registry.Resolve(t.Context(), "app/cart", "1")
 			return err
 		})
-		must(t, city.gone("app/pay:1"))
+		must(t, city.checkGone("app/pay:1"))
 	})
 }

@@ -38,17 +38,17 @@ func freesACity(t *testing.T, remedy func(hq *site)) {
 	inWorld(t, func(t *testing.T) {
 		hq, city, _ := startSmallCity(t, "")
 		old := hq.deliverReleases("shop/web:1", "shop/web:2", "shop/web:3")
-		carried := meter(t, hq.linkTo(city))
+		carried := startLinkMeter(t, hq.linkTo(city))
 		next := hq.push("shop/web:4", image(releaseSize, 1))
-		hq.doesNotFit("shop/web:4", "2.")
-		hq.whySays("shop/web:4", "c", "MiB more", "lower subscribe.keep of hq/c")
-		city.shows("shop/pay:fix", hq.push("shop/pay:fix", image(2<<10, 1)))
+		hq.waitLacksSpace("shop/web:4", "2.")
+		hq.requireWhy("shop/web:4", "c", "MiB more", "lower subscribe.keep of hq/c")
+		city.waitServes("shop/pay:fix", hq.push("shop/pay:fix", image(2<<10, 1)))
 		carried(2<<10, 0)
 
 		remedy(hq)
-		city.shows("shop/web:4", next)
-		city.shows("shop/web:3", old[2].Manifest.Digest)
-		hq.treeSays("c", "synced")
+		city.waitServes("shop/web:4", next)
+		city.waitServes("shop/web:3", old[2].Manifest.Digest)
+		hq.waitSiteState("c", "synced")
 	})
 }
 
@@ -61,7 +61,7 @@ func TestSpace_UndoFetchesWhatGaveWay(t *testing.T) {
 		d.resize(2 * smallDiskSize)
 		_, err := hq.admin.Undo(t.Context(), &adminv1.UndoRequest{Ref: "shop/web:1"})
 		must(t, err)
-		city.shows("shop/web:1", old[0].Manifest.Digest)
+		city.waitServes("shop/web:1", old[0].Manifest.Digest)
 	})
 }
 
@@ -71,17 +71,17 @@ func TestSpace_PreviousImages(t *testing.T) {
 		const ref = "shop/web:latest"
 		hq, city, _ := startSmallCity(t, "")
 		images := hq.deliverReleases(ref, ref, ref, ref)
-		carried := meter(t, hq.linkTo(city))
+		carried := startLinkMeter(t, hq.linkTo(city))
 		hq.push("shop/web:oops", image(2*mib, 12))
-		hq.doesNotFit("shop/web:oops", "11")
+		hq.waitLacksSpace("shop/web:oops", "11")
 		carried(0, 0)
 		time.Sleep(time.Minute)
 		for _, img := range images[1:] {
-			city.intact("shop/web", img.Manifest.Digest)
+			city.requireIntact("shop/web", img.Manifest.Digest)
 		}
 		hq.purge("shop/web:oops")
 		hq.deliverReleases("shop/web:2")
-		hq.treeSays("c", "synced")
+		hq.waitSiteState("c", "synced")
 	})
 }
 
@@ -90,14 +90,14 @@ func TestSpace_OldImageStays(t *testing.T) {
 		subtestInWorld(t, name, func(t *testing.T) {
 			hq, city, d := startSmallCity(t, "subscribe: {keep: 1}\n")
 			old := hq.push("shop/web:1", image(10*mib, 1)) // there is no room for a second copy in the spool
-			city.shows("shop/web:1", old)
+			city.waitServes("shop/web:1", old)
 			digest := hq.push(next, image(10*mib, 1))
 			time.Sleep(10 * time.Minute)
-			hq.doesNotFit(next, "2.")
-			city.shows("shop/web:1", old)
-			d.keptReserve(t)
+			hq.waitLacksSpace(next, "2.")
+			city.waitServes("shop/web:1", old)
+			d.requireReserveKept(t)
 			d.resize(2 * smallDiskSize)
-			city.shows(next, digest)
+			city.waitServes(next, digest)
 		})
 	}
 }
@@ -107,7 +107,7 @@ func TestSpace_DeliveriesAtOnce(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		hq, city, d := startSmallCity(t, "")
 		hq.linkTo(city).Shape(10*world.Mbit, time.Millisecond)
-		carried, digests := meter(t, hq.linkTo(city)), map[string]string{}
+		carried, digests := startLinkMeter(t, hq.linkTo(city)), map[string]string{}
 		for i := range 6 {
 			img := image(releaseSize/2, 2)
 			for _, tag := range []string{"1", "latest"} {
@@ -118,8 +118,8 @@ func TestSpace_DeliveriesAtOnce(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		waiting := 0
 		for ref := range digests {
-			if city.gone(ref) == nil {
-				hq.doesNotFit(ref, "2.")
+			if city.checkGone(ref) == nil {
+				hq.waitLacksSpace(ref, "2.")
 				waiting++
 			}
 		}
@@ -127,10 +127,10 @@ func TestSpace_DeliveriesAtOnce(t *testing.T) {
 			t.Errorf("%d tags wait, want those of three images", waiting)
 		}
 		carried(3*releaseSize, 0)
-		d.keptReserve(t)
+		d.requireReserveKept(t)
 		d.resize(2 * smallDiskSize)
 		for ref, digest := range digests {
-			city.shows(ref, digest)
+			city.waitServes(ref, digest)
 		}
 	})
 }
@@ -149,7 +149,7 @@ func TestSpace_SharedLayerIsUploadedOnce(t *testing.T) {
 				hq.push(ref, img)
 			}
 			for _, ref := range refs {
-				city.shows(ref, img.Manifest.Digest)
+				city.waitServes(ref, img.Manifest.Digest)
 			}
 			if uploaded := d.uploaded.Load(); uploaded < releaseSize || uploaded > releaseSize+mib {
 				t.Errorf("%d bytes were uploaded for a layer of %d", uploaded, releaseSize)
@@ -177,20 +177,20 @@ func TestSpace_ClaimGivesWay(t *testing.T) {
 			hq, city, d := startSmallCity(t, "")
 			link := hq.linkTo(city)
 			link.Shape(4*world.Mbit, time.Millisecond)
-			carried, slow := meter(t, link), image(c.slow, 1)
+			carried, slow := startLinkMeter(t, link), image(c.slow, 1)
 			hq.push("shop/model:1", slow)
 			hq.push("shop/model:main", slow)
 			until(t, "a part has arrived", func() bool { return link.Forward.Bytes() > 2*mib })
 			fix := hq.push("shop/web:fix", image(c.fix, 1))
-			_, err := hq.publishes(&adminv1.PublishRequest{Ref: "shop/web:fix", Urgent: c.urgent})
+			_, err := hq.publish(&adminv1.PublishRequest{Ref: "shop/web:fix", Urgent: c.urgent})
 			must(t, err)
-			city.shows("shop/web:fix", fix)
-			hq.doesNotFit("shop/model:1", "")
-			d.keptReserve(t)
+			city.waitServes("shop/web:fix", fix)
+			hq.waitLacksSpace("shop/model:1", "")
+			d.requireReserveKept(t)
 
 			d.resize(2 * smallDiskSize)
 			link.Shape(100*world.Mbit, time.Millisecond)
-			city.shows("shop/model:1", slow.Manifest.Digest)
+			city.waitServes("shop/model:1", slow.Manifest.Digest)
 			if throughWindow := 2*c.slow >= smallDiskSize; throughWindow {
 				carried(int64(c.slow+c.fix), mib)
 			}
@@ -207,15 +207,15 @@ func TestSpace_WaitsBehindAClaim(t *testing.T) {
 		hq.push("shop/web:2", image(releaseSize, 1))
 		time.Sleep(2 * time.Second)
 		second := hq.push("shop/pay:2", image(releaseSize, 1))
-		hq.where("shop/pay:2", "c", inState("delivering", "other images are fetched first"))
-		city.shows("shop/pay:2", second)
+		hq.waitRefStatus("shop/pay:2", "c", inState("delivering", "other images are fetched first"))
+		city.waitServes("shop/pay:2", second)
 	})
 }
 
 func TestSpace_HeldForRollbacks(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		hq, city, _ := startSmallCity(t, "subscribe: {keep: 1}\n")
-		hq.stage()
+		hq.setStagedPolicy()
 		var digest string
 		for i := range 4 {
 			ref := fmt.Sprint("prod/web:1.", i)
@@ -223,13 +223,13 @@ func TestSpace_HeldForRollbacks(t *testing.T) {
 			hq.promote(ref+"@"+digest, "live", everywhere)
 			time.Sleep(90 * time.Second)
 		}
-		hq.whySays("prod/web:live", "c", "MiB more", "lower holds.duration at headquarters")
+		hq.requireWhy("prod/web:live", "c", "MiB more", "lower holds.duration at headquarters")
 		hq.stop()
 		hq.settings += "holds: {duration: 1m}\n"
 		hq.start()
 		time.Sleep(5 * time.Minute) // the longest pause between two attempts
-		hq.whySays("prod/web:live", "c", "its content is there", "rollout retry")
-		city.intact("prod/web", digest)
+		hq.requireWhy("prod/web:live", "c", "its content is there", "rollout retry")
+		city.requireIntact("prod/web", digest)
 	})
 }
 
@@ -248,11 +248,11 @@ func TestSpace_UploadInTheReserve(t *testing.T) {
 			time.Sleep(time.Minute)
 			used, _ := d.measure()
 			d.resize(used + free)
-			carried := meter(t, link)
+			carried := startLinkMeter(t, link)
 			city.start()
 			time.Sleep(2 * time.Minute)
-			hq.doesNotFit("shop/model:1", "")
-			city.shows("shop/web:1", hq.push("shop/web:1", image(releaseSize, 1)))
+			hq.waitLacksSpace("shop/model:1", "")
+			city.waitServes("shop/web:1", hq.push("shop/web:1", image(releaseSize, 1)))
 			carried(releaseSize, mib)
 		})
 	}
@@ -265,7 +265,7 @@ func TestSpace_UnfinishedUpload(t *testing.T) {
 			hq, city, _ := startSmallCity(t, "")
 			link := hq.linkTo(city)
 			link.Shape(world.Mbit, time.Millisecond)
-			carried := meter(t, link)
+			carried := startLinkMeter(t, link)
 			digest := hq.push("shop/model:1", image(16*mib, 1))
 			until(t, "half has arrived", func() bool { return link.Forward.Bytes() > 8*mib })
 			city.kill()
@@ -274,11 +274,11 @@ func TestSpace_UnfinishedUpload(t *testing.T) {
 				hq.purge("shop/model:1")
 				link.Shape(100*world.Mbit, time.Millisecond)
 				city.start()
-				city.shows("shop/model:2", hq.push("shop/model:2", image(16*mib, 1)))
+				city.waitServes("shop/model:2", hq.push("shop/model:2", image(16*mib, 1)))
 				return
 			}
 			city.start()
-			city.shows("shop/model:1", digest)
+			city.waitServes("shop/model:1", digest)
 			carried(16*mib, mib)
 		})
 	}
@@ -295,10 +295,10 @@ func TestSpace_SparesWhatHasArrived(t *testing.T) {
 		hq.linkTo(city).Shape(world.Mbit, time.Millisecond)
 		img := registrytest.NewImage(1, registrytest.Bytes(1, releaseSize), registrytest.Bytes(2, 1<<10))
 		hq.push("shop/web:1", img)
-		until(t, "the small layer is there", func() bool { return city.stores(img) })
+		until(t, "the small layer is there", func() bool { return city.storesImage(img) })
 		hq.stopLink(city.group)
 		time.Sleep(2 * time.Minute)
-		if !city.stores(img) {
+		if !city.storesImage(img) {
 			t.Error("it was collected")
 		}
 	})
@@ -311,8 +311,8 @@ func TestSpace_ProvinceRelays(t *testing.T) {
 		hq.deliverReleases("shop/web:1", "shop/web:2", "shop/web:3")
 		for ref, img := range map[string]registrytest.Image{"shop/model:1": image(21*mib, 1), "shop/model:2": image(mib, 8)} {
 			hq.push(ref, img)
-			hq.doesNotFit(ref, "")
-			hq.where(ref, "below", inState("delivered"))
+			hq.waitLacksSpace(ref, "")
+			hq.waitRefStatus(ref, "below", inState("delivered"))
 		}
 	})
 }
@@ -328,7 +328,7 @@ func TestSpace_Seed(t *testing.T) {
 		if got := city.importSeed(seed); len(got[seedv1.ImportSeedResponse_KIND_REFUSED]) != 1 {
 			t.Errorf("the import reports %v", got)
 		}
-		city.shows("shop/web:1", small)
+		city.waitServes("shop/web:1", small)
 	})
 }
 
@@ -359,14 +359,14 @@ func TestSpace_PushesOfClients(t *testing.T) {
 		resp, err := hq.http.Do(req)
 		must(t, err)
 		body, err := io.ReadAll(resp.Body)
-		must(t, errors.Join(err, resp.Body.Close(), says(resp.Status+string(body), "507", "the disk of the registry is full")))
+		must(t, errors.Join(err, resp.Body.Close(), checkContains(resp.Status+string(body), "507", "the disk of the registry is full")))
 
 		hq.purge("shop/web:1")
 		time.Sleep(time.Minute)
-		hq.shows("shop/web:4", hq.push("shop/web:4", image(7*mib, 1))) // it also needs the space of the refused upload
+		hq.waitServes("shop/web:4", hq.push("shop/web:4", image(7*mib, 1))) // it also needs the space of the refused upload
 		must(t, hq.registry.PutManifest(t.Context(), "shop/web", "3", unfinished.Manifest))
-		hq.shows("shop/web:3", unfinished.Manifest.Digest)
-		d.keptReserve(t)
+		hq.waitServes("shop/web:3", unfinished.Manifest.Digest)
+		d.requireReserveKept(t)
 	})
 }
 
@@ -380,7 +380,7 @@ func TestSpace_FullSiteFreesItself(t *testing.T) {
 			hq.unpublish("shop/web:4")
 		},
 		"upload": func(_, city *site) {
-			dir := city.stored("repositories/shop/web/_uploads/" + strings.Repeat("0", 36))
+			dir := city.storagePath("repositories/shop/web/_uploads/" + strings.Repeat("0", 36))
 			must(city.t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(dir+"/data", make([]byte, mib), 0o600)))
 		},
 		"garbage":        func(hq, _ *site) { hq.deliverReleases("shop/web:4"); hq.purge("shop/web:4") },
@@ -402,8 +402,8 @@ func TestSpace_FullSiteFreesItself(t *testing.T) {
 					city.start()
 				}
 				hq.purge("shop/web:2")
-				city.shows("shop/web:5", hq.push("shop/web:5", image(mib, 1)))
-				city.shows("shop/web:3", newest)
+				city.waitServes("shop/web:5", hq.push("shop/web:5", image(mib, 1)))
+				city.waitServes("shop/web:3", newest)
 			})
 		}
 	}

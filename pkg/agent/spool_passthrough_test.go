@@ -23,14 +23,14 @@ func testPassingLayerLargerThanSpools(t *testing.T) {
 	}
 	tree := runTree(t, gates, "hq", "hq/gd", "hq/gd/sz")
 	const size = 12 << 20
-	d := tree["hq"].putArtifact("app/large", "1", nil, right(registrytest.Bytes(1, size)), right(registrytest.Bytes(2, 3<<20)))
+	d := tree["hq"].putArtifact("app/large", "1", nil, layerWithRightSize(registrytest.Bytes(1, size)), layerWithRightSize(registrytest.Bytes(2, 3<<20)))
 	for group := range gates {
 		site := tree[group]
-		site.shows("app/large:1", d.GetDigest())
-		if err := site.whole("app/large", d.GetDigest()); err != nil {
+		site.waitServes("app/large:1", d.GetDigest())
+		if err := site.checkComplete("app/large", d.GetDigest()); err != nil {
 			t.Errorf("%s: %v", group, err)
 		}
-		if n := site.sum("fanout_transfer_received_bytes_total", ""); n > (size+3<<20)*21/20 {
+		if n := site.sumMetric("fanout_transfer_received_bytes_total", ""); n > (size+3<<20)*21/20 {
 			t.Errorf("%s received %d bytes", group, n)
 		}
 		if left, err := site.Store.Values(deliver.UploadKeys); err != nil || len(left) > 0 {
@@ -49,21 +49,21 @@ func testPassingContinuesWhereTheRegistryIs(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	g.config = fmt.Sprintf("{type: oci, url: %q}\nlimits: {spool: 4MiB}", g.url)
 	var parts atomic.Int64
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		return r.Method == http.MethodPatch && strings.Contains(r.URL.Path, "app/large") && parts.Add(1) > 12
 	})
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
 	gd := tree["hq/gd"]
 	const size = 12 << 20
-	d := tree["hq"].putArtifact("app/large", "1", nil, right(registrytest.Bytes(1, size)))
-	gd.state("app/large:1", "failed", "DENIED")
+	d := tree["hq"].putArtifact("app/large", "1", nil, layerWithRightSize(registrytest.Bytes(1, size)))
+	gd.waitRefState("app/large:1", "failed", "DENIED")
 	left, err := gd.Store.Values(deliver.UploadKeys)
 	if err != nil || len(left) != 1 {
 		t.Fatalf("stored uploads: %v, %v", left, err)
 	}
-	g.refuses(nil)
-	gd.shows("app/large:1", d.GetDigest())
-	if n := gd.sum("fanout_transfer_received_bytes_total", ""); n > size*3/2 {
+	g.refuseRequests(nil)
+	gd.waitServes("app/large:1", d.GetDigest())
+	if n := gd.sumMetric("fanout_transfer_received_bytes_total", ""); n > size*3/2 {
 		t.Errorf("%d bytes were received of a layer of %d", n, size)
 	}
 }

@@ -25,12 +25,12 @@ func testStagedKeepTheNewest(t *testing.T) {
 	tree := runTreeWith(t, nil, map[string]string{"hq/gd": "subscribe: {keep: 1}\n"}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	running := hq.push("prod/web:1")
-	gd.shows("prod/web:1", running)
-	hq.stage("prod/**")
+	gd.waitServes("prod/web:1", running)
+	hq.setStagedPolicy("prod/**")
 	for _, ref := range []string{"prod/web:2", "prod/web:3"} {
-		gd.holdsContent(ref, hq.push(ref))
+		gd.waitHeld(ref, hq.push(ref))
 	}
-	gd.shows("prod/web:1", running)
+	gd.waitServes("prod/web:1", running)
 }
 
 // TestStaged_ContentAheadOfTags: with staged delivery, all sites get the content of a push, but only
@@ -42,19 +42,19 @@ func testStagedContentAheadOfTags(t *testing.T) {
 	sz := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd/sz": sz}, "hq", "hq/gd", "hq/gd/sz")
 	hq, gd, city := tree["hq"], tree["hq/gd"], tree["hq/gd/sz"]
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	one := hq.push("prod/web:1")
 	for _, l := range []*live{gd, city} {
-		l.state("prod/web:1", "held", "waits for a promotion")
-		l.holdsContent("prod/web:1", one)
-		if d := l.shown("prod/web:1"); d != "" {
+		l.waitRefState("prod/web:1", "held", "waits for a promotion")
+		l.waitHeld("prod/web:1", one)
+		if d := l.servedDigest("prod/web:1"); d != "" {
 			t.Fatalf("%s shows %s", l.Config.Group, d)
 		}
 	}
-	hq.shows("prod/web:1", one)
+	hq.waitServes("prod/web:1", one)
 	eventually(t, "headquarters reports all sites", func() error {
-		raw, _ := hq.desired.Record(at("prod/web:1"))
-		sites := hq.overview.Where(at("prod/web:1"), raw).GetSites()
+		raw, _ := hq.desired.Record(refOf("prod/web:1"))
+		sites := hq.overview.Where(refOf("prod/web:1"), raw).GetSites()
 		for _, s := range sites {
 			if want := map[bool]string{true: "", false: one}[s.GetGroup() == "hq"]; s.GetHeld() != want {
 				return fmt.Errorf("%s holds %q", s.GetGroup(), s.GetHeld())
@@ -85,38 +85,38 @@ func testStagedContentAheadOfTags(t *testing.T) {
 		}
 		return nil
 	})
-	must(t, gd.whole("prod/web", one))
-	sz.wrote()
-	hq.promote("r1", []string{"prod/web:1"}, same, "hq/gd", "hq/gd/sz")
-	hq.observe("r1", "hq/gd", catalog.ObservedStaged)
-	gd.shows("prod/web:1", one)
-	gd.state("prod/web:1", "")
-	city.state("prod/web:1", "held", "waits for a wave of rollout r1")
-	if d := city.shown("prod/web:1"); d != "" {
+	must(t, gd.checkComplete("prod/web", one))
+	sz.takeWrites()
+	hq.promote("r1", []string{"prod/web:1"}, sameRef, "hq/gd", "hq/gd/sz")
+	hq.proposeObservation("r1", "hq/gd", catalog.ObservedStaged)
+	gd.waitServes("prod/web:1", one)
+	gd.waitRefState("prod/web:1", "")
+	city.waitRefState("prod/web:1", "held", "waits for a wave of rollout r1")
+	if d := city.servedDigest("prod/web:1"); d != "" {
 		t.Fatalf("the city shows %s before its wave", d)
 	}
-	hq.observe("r1", "hq/gd", catalog.ObservedDelivered)
-	hq.observe("r1", "hq/gd/sz", catalog.ObservedStaged)
-	city.shows("prod/web:1", one)
-	city.state("prod/web:1", "")
-	hq.observe("r1", "hq/gd/sz", catalog.ObservedDelivered)
+	hq.proposeObservation("r1", "hq/gd", catalog.ObservedDelivered)
+	hq.proposeObservation("r1", "hq/gd/sz", catalog.ObservedStaged)
+	city.waitServes("prod/web:1", one)
+	city.waitRefState("prod/web:1", "")
+	hq.proposeObservation("r1", "hq/gd/sz", catalog.ObservedDelivered)
 	if p := hq.Node.Catalog().Rollout("r1").GetPhase(); p != catalog.RolloutSucceeded {
 		t.Fatalf("the rollout is %s", p)
 	}
 	// The tag was new, so a rollback deletes it.
 	hq.steer("r1", "rollback")
-	city.shows("prod/web:1", "")
-	hq.observe("r1", "hq/gd/sz", catalog.ObservedDelivered)
-	gd.shows("prod/web:1", "")
-	city.holdsContent("prod/web:1", one)
-	for _, wrote := range sz.wrote() {
+	city.waitServes("prod/web:1", "")
+	hq.proposeObservation("r1", "hq/gd/sz", catalog.ObservedDelivered)
+	gd.waitServes("prod/web:1", "")
+	city.waitHeld("prod/web:1", one)
+	for _, wrote := range sz.takeWrites() {
 		if strings.Contains(wrote, "/blobs/") {
 			t.Errorf("a promotion or its rollback wrote a blob: %s", wrote)
 		}
 	}
 	// A sweep keeps the holds, since they are still needed.
 	must(t, city.sweeper.Holds.Reconcile(context.Background(), false))
-	city.holdsContent("prod/web:1", one)
+	city.waitHeld("prod/web:1", one)
 }
 
 // TestStaged_WaitsQuietly: at headquarters, a tag waits for another one of its rollout, which fails. Meanwhile the agent
@@ -126,9 +126,9 @@ func TestStaged_WaitsQuietly(t *testing.T) { inWorld(t, testStagedWaitsQuietly) 
 func testStagedWaitsQuietly(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	hq := runTree(t, map[string]*gate{"hq": g}, "hq")["hq"]
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	var asked atomic.Int64
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		if strings.HasPrefix(r.URL.Path, "/v2/prod/a/") {
 			asked.Add(1)
 		}
@@ -139,17 +139,17 @@ func testStagedWaitsQuietly(t *testing.T) {
 	hq.push(refs[1])
 	eventually(t, "both are published", func() error {
 		for _, ref := range refs {
-			if _, ok := hq.Node.Catalog().Get(at(ref)); !ok {
+			if _, ok := hq.Node.Catalog().Get(refOf(ref)); !ok {
 				return errors.New(ref + " is not")
 			}
 		}
 		return nil
 	})
 	hq.promote("r1", refs, func(ref string) string { return strings.Replace(ref, "dev", "prod", 1) }, "hq")
-	hq.observe("r1", "hq", catalog.ObservedStaged)
+	hq.proposeObservation("r1", "hq", catalog.ObservedStaged)
 	eventually(t, "the other tag fails several times", func() error {
 		hq.retryFailed(hq, "prod/b:1")
-		if n := hq.refs.Pending(at("prod/b:1")).GetAttempts(); n < 5 {
+		if n := hq.refs.Pending(refOf("prod/b:1")).GetAttempts(); n < 5 {
 			return fmt.Errorf("%d times", n)
 		}
 		return nil
@@ -157,9 +157,9 @@ func testStagedWaitsQuietly(t *testing.T) {
 	if n := asked.Load(); n > 100 {
 		t.Errorf("%d requests for a tag that waits", n)
 	}
-	g.refuses(nil)
+	g.refuseRequests(nil)
 	hq.retryFailed(hq, "prod/b:1")
-	hq.shows("prod/a:1", digest)
+	hq.waitServes("prod/a:1", digest)
 }
 
 // TestStaged_ToAnotherRepository: if a site has the content in the source repository, it mounts it instead
@@ -171,26 +171,26 @@ func testStagedToAnotherRepository(t *testing.T) {
 	tree := runTree(t, map[string]*gate{"hq/gd": gdReg}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	digest := hq.push("test/web:1")
-	gd.shows("test/web:1", digest)
-	gd.state("test/web:1", "")
+	gd.waitServes("test/web:1", digest)
+	gd.waitRefState("test/web:1", "")
 	signature := ":" + catalog.SignatureTags(digest)[0]
 	signed := hq.push("test/web" + signature)
-	gd.shows("test/web"+signature, signed)
-	gdReg.wrote()
+	gd.waitServes("test/web"+signature, signed)
+	gdReg.takeWrites()
 	hq.promote("r1", []string{"test/web:1"}, func(string) string { return "prod/web:stable" }, "hq/gd")
-	gd.state("prod/web:stable", "held", "waits for a wave of rollout r1")
-	gd.shows("prod/web"+signature, signed)
-	hq.observe("r1", "hq/gd", catalog.ObservedStaged)
-	gd.shows("prod/web:stable", digest)
-	for _, w := range gdReg.wrote() {
+	gd.waitRefState("prod/web:stable", "held", "waits for a wave of rollout r1")
+	gd.waitServes("prod/web"+signature, signed)
+	hq.proposeObservation("r1", "hq/gd", catalog.ObservedStaged)
+	gd.waitServes("prod/web:stable", digest)
+	for _, w := range gdReg.takeWrites() {
 		if strings.HasPrefix(w, "PATCH ") || strings.HasPrefix(w, "PUT ") && strings.Contains(w, "/blobs/") {
 			t.Errorf("content was uploaded again: %s", w)
 		}
 	}
-	if hq.shown("prod/web:stable") != "" {
+	if hq.servedDigest("prod/web:stable") != "" {
 		t.Error("headquarters shows what was released to a province")
 	}
-	hq.state("prod/web:stable", "held", "waits for a wave of rollout r1")
+	hq.waitRefState("prod/web:stable", "held", "waits for a wave of rollout r1")
 	for _, l := range []*live{hq, gd} {
 		all, _, _ := l.Events.Since(0)
 		for _, ev := range all {
@@ -210,20 +210,20 @@ func testRollbackAtTheSiteThatPushed(t *testing.T) {
 	one, two := hq.push("app/web:1"), hq.push("app/web:2")
 	eventually(t, "both are published", func() error {
 		for _, ref := range []string{"app/web:1", "app/web:2"} {
-			if _, rec := hq.desired.Record(at(ref)); rec == nil {
+			if _, rec := hq.desired.Record(refOf(ref)); rec == nil {
 				return fmt.Errorf("%s is not", ref)
 			}
 		}
 		return nil
 	})
 	hq.promote("r1", []string{"app/web:2"}, func(string) string { return "app/web:1" }, "hq")
-	hq.observe("r1", "hq", catalog.ObservedStaged)
-	hq.shows("app/web:1", two)
-	hq.state("app/web:1", "")
-	hq.observe("r1", "hq", catalog.ObservedDelivered)
+	hq.proposeObservation("r1", "hq", catalog.ObservedStaged)
+	hq.waitServes("app/web:1", two)
+	hq.waitRefState("app/web:1", "")
+	hq.proposeObservation("r1", "hq", catalog.ObservedDelivered)
 	hq.steer("r1", "rollback")
-	hq.shows("app/web:1", one)
-	hq.observe("r1", "hq", catalog.ObservedDelivered)
+	hq.waitServes("app/web:1", one)
+	hq.proposeObservation("r1", "hq", catalog.ObservedDelivered)
 	if p := hq.Node.Catalog().Rollout("r1").GetPhase(); p != catalog.RolloutRolledBack {
 		t.Errorf("the rollout is %s", p)
 	}
@@ -237,13 +237,13 @@ func testRolloutsRetryActsAtOnce(t *testing.T) {
 	gdReg := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": gdReg}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	digest := hq.push("prod/web:1")
-	gd.state("prod/web:1", "held", "waits for a promotion")
-	gdReg.refuses(func(r *http.Request) bool {
+	gd.waitRefState("prod/web:1", "held", "waits for a promotion")
+	gdReg.refuseRequests(func(r *http.Request) bool {
 		return r.Method == http.MethodPut && r.URL.Path == "/v2/prod/web/manifests/1"
 	})
-	hq.promote("r1", []string{"prod/web:1"}, same, "hq/gd")
+	hq.promote("r1", []string{"prod/web:1"}, sameRef, "hq/gd")
 	eventually(t, "the group has failed", func() error {
 		gd.retryFailed(hq, "prod/web:1")
 		if g := hq.Node.Catalog().Rollout("r1").GetGroups()[0]; g.GetPhase() != catalog.GroupFailed {
@@ -262,9 +262,9 @@ func testRolloutsRetryActsAtOnce(t *testing.T) {
 		}
 		return nil
 	})
-	gdReg.refuses(nil)
-	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{Id: "r1", Verb: catalog.SteerRetry, Group: "hq/gd"}}})
-	gd.shows("prod/web:1", digest) // before the hour is over
+	gdReg.refuseRequests(nil)
+	hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{Id: "r1", Verb: catalog.SteerRetry, Group: "hq/gd"}}})
+	gd.waitServes("prod/web:1", digest) // before the hour is over
 }
 
 // TestPushUnderRollout: a push to a ref that a rollout moves is not lost. It is published when the rollout
@@ -275,15 +275,15 @@ func testPushUnderRollout(t *testing.T) {
 	gdReg := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": gdReg}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
-	hq.stage("prod/**")
-	gdReg.refuses(func(r *http.Request) bool { // so that the rollout does not end before the push is checked
+	hq.setStagedPolicy("prod/**")
+	gdReg.refuseRequests(func(r *http.Request) bool { // so that the rollout does not end before the push is checked
 		return r.Method == http.MethodPut && r.URL.Path == "/v2/prod/web/manifests/1"
 	})
 	hq.push("prod/web:1")
-	gd.state("prod/web:1", "held")
-	hq.promote("r1", []string{"prod/web:1"}, same, "hq/gd")
+	gd.waitRefState("prod/web:1", "held")
+	hq.promote("r1", []string{"prod/web:1"}, sameRef, "hq/gd")
 	two := hq.push("prod/web:1")
-	hq.state("prod/web:1", "held", "under rollout r1")
+	hq.waitRefState("prod/web:1", "held", "under rollout r1")
 	eventually(t, "the push is reported as one", func() error {
 		all, _ := hq.refs.AllPending()
 		if p := all["prod/web:1"]; !p.GetPushed() {
@@ -291,14 +291,14 @@ func testPushUnderRollout(t *testing.T) {
 		}
 		return nil
 	})
-	gdReg.refuses(nil)
+	gdReg.refuseRequests(nil)
 	hq.steer("r1", "abort")
 	eventually(t, "the push is published", func() error {
-		if _, rec := hq.desired.Record(at("prod/web:1")); rec.GetTarget().GetDigest() != two {
+		if _, rec := hq.desired.Record(refOf("prod/web:1")); rec.GetTarget().GetDigest() != two {
 			return fmt.Errorf("the record shows %s, want %s", rec.GetTarget().GetDigest(), two)
 		}
 		return nil
 	})
-	hq.shows("prod/web:1", two)
-	gd.holdsContent("prod/web:1", two)
+	hq.waitServes("prod/web:1", two)
+	gd.waitHeld("prod/web:1", two)
 }

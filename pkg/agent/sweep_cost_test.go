@@ -25,11 +25,11 @@ func TestSweepOfWhatIsUnchangedReadsNoManifest(t *testing.T) {
 
 func testSweepOfWhatIsUnchangedReadsNoManifest(t *testing.T) {
 	const refs, tagsPer = 60, 20
-	c := newCounting(t, embeddedRegistry(t))
+	c := newCountingRegistry(t, embeddedRegistry(t))
 	images := c.fill(t, refs, tagsPer)
 	a := startHeadquarters(t, c)
 	waitIdle(t, a, refs)
-	c.unchanged(t, a, refs, refs/tagsPer, 0)
+	c.requireCheapSweep(t, a, refs, refs/tagsPer, 0)
 
 	ref := catalog.Ref{Repository: "app/r1", Tag: "v7"}
 	referrers := func() int { rec, _ := a.Node.Catalog().Get(ref); return len(rec.GetReferrers()) }
@@ -43,7 +43,7 @@ func testSweepOfWhatIsUnchangedReadsNoManifest(t *testing.T) {
 		t.Error("no manifest was read after a change")
 	}
 	c.sweep(t, a, false) // the record has changed, so the ref is checked once more
-	c.unchanged(t, a, refs, refs/tagsPer, 1)
+	c.requireCheapSweep(t, a, refs, refs/tagsPer, 1)
 
 	c.put(t, ref.Repository, registry.FallbackTag(images[ref]),
 		`"manifests":[`+entry+`,`+c.sign(t, ref.Repository, images[ref], 2)+`]`)
@@ -69,7 +69,7 @@ func TestSweepAsksEachSubjectOnceInManySweeps(t *testing.T) {
 
 func testSweepAsksEachSubjectOnceInManySweeps(t *testing.T) {
 	const refs, tagsPer = 200, 40
-	c := newCounting(t, apiRegistry(t))
+	c := newCountingRegistry(t, apiRegistry(t))
 	images := c.fill(t, refs, tagsPer)
 	a := startHeadquarters(t, c)
 	waitIdle(t, a, refs)
@@ -111,12 +111,12 @@ func testSweepAsksEachSubjectOnceInManySweeps(t *testing.T) {
 // BenchmarkSweep10000 counts the requests of a sweep over 10,000 unchanged refs in an embedded registry.
 func BenchmarkSweep10000(b *testing.B) {
 	const refs, tagsPer = 10_000, 100
-	c := newCounting(b, embeddedRegistry(b))
+	c := newCountingRegistry(b, embeddedRegistry(b))
 	c.fill(b, refs, tagsPer)
 	a := startHeadquarters(b, c)
 	waitIdle(b, a, refs)
 	for b.Loop() {
-		c.unchanged(b, a, refs, refs/tagsPer, 0)
+		c.requireCheapSweep(b, a, refs, refs/tagsPer, 0)
 	}
 	total := 0
 	for _, n := range c.kinds {

@@ -33,7 +33,7 @@ func TestSweepFailsBeforeItBegins(t *testing.T) { inWorld(t, testSweepFailsBefor
 
 func testSweepFailsBeforeItBegins(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
-	hq.shows("app/web:1", hq.push("app/web:1"))
+	hq.waitServes("app/web:1", hq.push("app/web:1"))
 	deps := hq.sweeper.Deps
 	store := &unreadableValues{Store: deps.Store}
 	deps.Store, deps.Checks, deps.Stale = store, local.NewChecks(), wait.NewNotifier()

@@ -49,7 +49,7 @@ func TestSweepOfHarborAsksForWhatChanged(t *testing.T) {
 			}
 			s.SetTag("team2/app2", "v9", "")
 			bound("a deleted tag", c.one)
-			if raw, _ := s.agent.desired.Record(at("team2/app2:v9")); !s.agent.desired.MayLack(s.agent.Config.Site, raw) {
+			if raw, _ := s.agent.desired.Record(refOf("team2/app2:v9")); !s.agent.desired.MayLack(s.agent.Config.Site, raw) {
 				t.Error("a deleted tag is not noticed")
 			}
 			s.SetProject("later", harbortest.Project{})
@@ -119,7 +119,7 @@ func testSweepOfHarborInShadowMode(t *testing.T) {
 	lost := harbors["hq/gd"].Tag("team/app0", "v7")
 	harbors["hq/gd"].SetTag("team/app0", "v7", "")
 	must(t, gd.sweeper.Sweep(t.Context(), false))
-	gd.state("team/app0:v7", "accepted", "would deliver "+lost)
+	gd.waitRefState("team/app0:v7", "accepted", "would deliver "+lost)
 	for _, at := range []string{gd.Config.Site, "gd"} {
 		eventually(t, "headquarters knows what is missing at "+at, func() error {
 			req := &adminv1.WhyRequest{Ref: "team/app0", Site: at}
@@ -172,7 +172,7 @@ func TestSweepInShadowMode_Differences(t *testing.T) {
 			})
 			harbors["hq/gd"].SetTag("team/app", "v2", putImage(harbors["hq/gd"], "team/app", "v1", 1))
 			eventually(t, "both tags are judged again", func() error {
-				one, two := gd.refs.Pending(at("team/app:v1")), gd.refs.Pending(at("team/app:v2"))
+				one, two := gd.refs.Pending(refOf("team/app:v1")), gd.refs.Pending(refOf("team/app:v2"))
 				if one != nil || two.GetDigest() != harbors["hq"].Tag("team/app", "v1") {
 					return fmt.Errorf("%v, %v", one, two)
 				}

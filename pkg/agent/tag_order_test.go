@@ -60,21 +60,21 @@ func TestTagsArePutOldestFirst(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		link.Heal()
-		hq.where("app/web:1.11", "gd-a", inState("waiting", "older tags of its repository are put first"))
+		hq.waitRefStatus("app/web:1.11", "gd-a", inState("waiting", "older tags of its repository are put first"))
 		expectOrder("after an outage")
-		hq.quiet("app/web:1.11", newest)
+		hq.waitDeliveredEverywhere("app/web:1.11", newest)
 
 		gd.faulty.Wipe()
 		expectOrder("after a wipe")
-		hq.quiet("app/web:1.11", newest)
+		hq.waitDeliveredEverywhere("app/web:1.11", newest)
 
 		for range 2 {
 			gd.faulty.SetTag("app/web", "1.10", "")
 			gd.faulty.SetTag("app/web", "1.11", "")
-			gd.shows("app/web:1.11", newest)
-			hq.quiet("app/web:1.11", newest)
+			gd.waitServes("app/web:1.11", newest)
+			hq.waitDeliveredEverywhere("app/web:1.11", newest)
 		}
-		hq.where("app/web:1.10", "gd-a", inState("accepted"))
+		hq.waitRefStatus("app/web:1.10", "gd-a", inState("accepted"))
 		events, err := gd.get("/api/v1/events")
 		if n := strings.Count(events, `"NewestDeleted"`); err != nil || n != 1 {
 			t.Errorf("%d warnings, want 1: %v %s", n, err, events)
@@ -82,8 +82,8 @@ func TestTagsArePutOldestFirst(t *testing.T) {
 
 		hq.push("app/web:2.0", image(mib, 1))
 		began := time.Now()
-		gd.shows("app/web:2.1", hq.push("app/web:2.1", image(1<<10, 1)))
-		if err := gd.gone("app/web:2.0"); err != nil || time.Since(began) > 20*time.Second {
+		gd.waitServes("app/web:2.1", hq.push("app/web:2.1", image(1<<10, 1)))
+		if err := gd.checkGone("app/web:2.0"); err != nil || time.Since(began) > 20*time.Second {
 			t.Errorf("a small push took %v behind a large one: %v", time.Since(began), err)
 		}
 	})
@@ -122,10 +122,10 @@ func TestOvertakingReleasesAreDatedInOrder(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		link.Heal()
-		hq.where(ref(3), "gd-a", inState("delivering"))
+		hq.waitRefStatus(ref(3), "gd-a", inState("delivering"))
 		push(1 << 10)
 		push(1 << 10)
-		gd.shows(ref(5), images[5])
+		gd.waitServes(ref(5), images[5])
 		for n := range 3 {
 			if n == 2 { // the fix has its second date tag by now
 				second := func(r *http.Request) bool {
@@ -133,12 +133,12 @@ func TestOvertakingReleasesAreDatedInOrder(t *testing.T) {
 				}
 				gd.faulty.AddFault(harbortest.Fault{Match: second, Times: 1, Status: http.StatusTooManyRequests})
 			}
-			gd.shows(ref(n), images[n])
+			gd.waitServes(ref(n), images[n])
 			if time.Sleep(8 * time.Second); dateOf(images[5]) <= dateOf(images[n]) {
 				t.Errorf("after %s the fix is not the most recently pushed image", ref(n))
 			}
 		}
-		gd.takes(ref(3), images[3], func() {})
+		gd.timeUntilServed(ref(3), images[3], func() {})
 		gd.kill()
 		gd.start()
 		time.Sleep(time.Minute)

@@ -25,13 +25,13 @@ func TestTree_WorstAndLag(t *testing.T) { inWorld(t, testTreeWorstAndLag) }
 func testTreeWorstAndLag(t *testing.T) {
 	oci := runTree(t, nil, "hq")["hq"] // the registry of the province
 	g := newGate(t, "http://"+oci.reg)
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		return r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/app/web/")
 	})
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
 	hq := tree["hq"]
 	hq.push("app/web:1")
-	tree["hq/gd"].state("app/web:1", "failed")
+	tree["hq/gd"].waitRefState("app/web:1", "failed")
 	var groups []*adminv1.TreeGroup
 	eventually(t, "headquarters reports it", func() error {
 		groups = hq.overview.Tree("").GetGroups()
@@ -57,7 +57,7 @@ func testTreeWorstAndLag(t *testing.T) {
 	once := sync.OnceFunc(func() { close(hung) })
 	let := sync.OnceFunc(func() { close(release) })
 	t.Cleanup(let)
-	g.refuses(func(r *http.Request) bool {
+	g.refuseRequests(func(r *http.Request) bool {
 		if r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/app/web/") {
 			once()
 			<-release
@@ -98,7 +98,7 @@ func testTreeRateOfNothing(t *testing.T) {
 		}
 		return nil
 	})
-	gd.state("app/web:1", "")
+	gd.waitRefState("app/web:1", "")
 	eventually(t, "no transfer is active", func() error {
 		if n := len(gd.sites.Fetcher.Active()); n > 0 {
 			return fmt.Errorf("%d are", n)
@@ -185,7 +185,7 @@ func TestWhere_SinceIsNotBeforeThePush(t *testing.T) { inWorld(t, testWhereSince
 
 func testWhereSinceIsNotBeforeThePush(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
-	ref := at("app/web:1")
+	ref := refOf("app/web:1")
 	hq.push(ref.String())
 	eventually(t, "it is published", func() error {
 		if raw, _ := hq.desired.Record(ref); raw == nil {

@@ -31,7 +31,7 @@ func testUnpublished(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	old := hq.push("app/web:1")
-	gd.shows("app/web:1", old)
+	gd.waitServes("app/web:1", old)
 	pushed := hq.pushBroken("app/web:1")
 	eventually(t, "headquarters knows that the old one is delivered", func() error {
 		if w, err := hq.whereIs("app/web:1"); err != nil || !slices.ContainsFunc(w.GetSites(), func(s *adminv1.SiteRef) bool { return s.GetSite() == "s1" && s.GetState() == "delivered" }) {
@@ -112,7 +112,7 @@ func testUnpublished(t *testing.T) {
 	}
 
 	fixed := hq.push("app/web:1")
-	gd.shows("app/web:1", fixed)
+	gd.waitServes("app/web:1", fixed)
 	hq.push("app/new:1")
 	eventually(t, "headquarters has recovered", func() error {
 		w, err := hq.whereIs("app/web:1")
@@ -191,9 +191,9 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 		return nil
 	})
 	// The agent can't read one repository, so newer pushes to it are unknown.
-	g.refuses(func(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, "/v2/app/other/") })
+	g.refuseRequests(func(r *http.Request) bool { return strings.HasPrefix(r.URL.Path, "/v2/app/other/") })
 	// A failed attempt to publish its referrers must not hide that.
-	hq.refs.BeginPublish(at("app/other:1"), refs.Change{Digest: "sha256:" + strings.Repeat("b", 64), Referrers: true})
+	hq.refs.BeginPublish(refOf("app/other:1"), refs.Change{Digest: "sha256:" + strings.Repeat("b", 64), Referrers: true})
 	hq.queue.Add(queue.Key{Repository: "app/other", Tag: "1"})
 	eventually(t, "where reports the repository as unknown", func() error {
 		w, err := hq.whereIs("app/other:1")
@@ -209,7 +209,7 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	if why := hq.why("app/other:1", "s0"); !strings.Contains(why.GetAnswer(), "that can't be checked now") {
 		t.Errorf("why: %v", why)
 	}
-	g.refuses(nil)
+	g.refuseRequests(nil)
 	hq.queue.Hurry()
 	eventually(t, "the repository is known again", func() error {
 		if w, err := hq.whereIs("app/other:1"); err != nil || w.GetSites()[0].GetState() != "delivered" ||
@@ -220,13 +220,13 @@ func testUnpublishedPasswordRefused(t *testing.T) {
 	})
 
 	var shut atomic.Bool
-	g.refuses(func(*http.Request) bool { return shut.Load() })
+	g.refuseRequests(func(*http.Request) bool { return shut.Load() })
 	shut.Store(true)
 	// The registry may refuse the password while new referrers are published. The push must be named all
 	// the same.
-	hq.refs.BeginPublish(at("app/web:1"), refs.Change{Digest: web, Referrers: true})
+	hq.refs.BeginPublish(refOf("app/web:1"), refs.Change{Digest: web, Referrers: true})
 	digest := "sha256:" + strings.Repeat("a", 64)
-	hq.refs.NotePush(at("app/web:1"), refs.Push{Digest: digest, At: time.Now()}) // like its notification
+	hq.refs.NotePush(refOf("app/web:1"), refs.Push{Digest: digest, At: time.Now()}) // like its notification
 	hq.queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "where names the push", func() error {
 		w, err := hq.whereIs("app/web:1")
@@ -283,19 +283,19 @@ func testUnpublishedNoStatusHidesIt(t *testing.T) {
 		t.Helper()
 		digest := hq.push(ref)
 		eventually(t, ref+" is published", func() error {
-			if _, rec := hq.desired.Record(at(ref)); rec.GetTarget().GetDigest() != digest {
+			if _, rec := hq.desired.Record(refOf(ref)); rec.GetTarget().GetDigest() != digest {
 				return fmt.Errorf("%v", rec)
 			}
 			return nil
 		})
-		hq.state(ref, "")
+		hq.waitRefState(ref, "")
 	}
 	remove := func(ref string) {
 		t.Helper()
-		must(t, hq.Registry.DeleteTag(t.Context(), at(ref).Repository, at(ref).Tag))
-		hq.queue.Add(queue.Key{Repository: at(ref).Repository, Tag: at(ref).Tag})
+		must(t, hq.Registry.DeleteTag(t.Context(), refOf(ref).Repository, refOf(ref).Tag))
+		hq.queue.Add(queue.Key{Repository: refOf(ref).Repository, Tag: refOf(ref).Tag})
 	}
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	for _, x := range []struct {
 		name, ref string
 		differ    func(ref string)
@@ -305,26 +305,26 @@ func testUnpublishedNoStatusHidesIt(t *testing.T) {
 		{"a deletion that stays here", "app/deleted:1", func(ref string) { published(ref); remove(ref) }},
 		{"a push under a rollout", "prod/web:1", func(ref string) {
 			published(ref)
-			if list, _ := hq.overview.UnpublishedPushes(hq.Node.Health()); slices.ContainsFunc(list, func(p *treev1.PendingRef) bool { return p.GetRepository() == at(ref).Repository }) {
+			if list, _ := hq.overview.UnpublishedPushes(hq.Node.Health()); slices.ContainsFunc(list, func(p *treev1.PendingRef) bool { return p.GetRepository() == refOf(ref).Repository }) {
 				t.Errorf("a published push that waits for a promotion is listed as unpublished: %v", list)
 			}
-			hq.promote("r1", []string{ref}, same, "hq", "hq/none")
+			hq.promote("r1", []string{ref}, sameRef, "hq", "hq/none")
 			hq.push(ref)
 		}},
 		{"a push to a repository of which a person published one image", "old/app:1", func(ref string) {
-			if _, err := hq.publisher.Publish(t.Context(), at(ref), hq.push(ref), nil, "user/test", time.Now()); err != nil {
+			if _, err := hq.publisher.Publish(t.Context(), refOf(ref), hq.push(ref), nil, "user/test", time.Now()); err != nil {
 				t.Fatal(err)
 			}
 			hq.push(ref)
 		}},
 	} {
 		x.differ(x.ref)
-		eventually(t, x.name, func() error { return hq.hides(x.ref) })
+		eventually(t, x.name, func() error { return hq.checkHidden(x.ref) })
 	}
 
 	// A deletion waits some seconds before it is published. The queue's key is taken, so that no worker
 	// processes the tag meanwhile.
-	ref := at("app/going:1")
+	ref := refOf("app/going:1")
 	published(ref.String())
 	k := queue.KeyOf(ref)
 	must(t, hq.queue.Take(t.Context(), k))

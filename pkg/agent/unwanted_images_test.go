@@ -45,7 +45,7 @@ func TestUnwantedImageLeavesTheLink(t *testing.T) {
 		for _, reaction := range []string{"push", "unpublish", "delete", "next version"} {
 			subtestInWorld(t, shape+"/"+reaction, func(t *testing.T) {
 				hq, near, far := slowTree(t, shape, spec{extra: "subscribe: {keep: 1}\n"})
-				hq.quiet(ref, hq.push(ref, image(1<<10, 1)))
+				hq.waitDeliveredEverywhere(ref, hq.push(ref, image(1<<10, 1)))
 				mistake := hq.push(ref, image(200*slowRate, 1))
 				time.Sleep(20 * time.Second)
 
@@ -53,7 +53,7 @@ func TestUnwantedImageLeavesTheLink(t *testing.T) {
 				if fixed := map[string]string{"push": ref, "next version": "shop/web:next"}[reaction]; fixed != "" {
 					fix := hq.push(fixed, image(20<<10, 1))
 					for _, s := range far {
-						s.shows(fixed, fix)
+						s.waitServes(fixed, fix)
 					}
 				} else if reaction == "delete" {
 					must(t, hq.registry.DeleteManifest(t.Context(), "shop/web", mistake))
@@ -64,7 +64,7 @@ func TestUnwantedImageLeavesTheLink(t *testing.T) {
 					t.Errorf("the correction took %v", took)
 				}
 				time.Sleep(70 * time.Second) // a flight lingers for those who have followed it
-				if n := sum("fanout_transfer_active_flights", near...); n > 0 {
+				if n := sumMetric("fanout_transfer_active_flights", near...); n > 0 {
 					t.Errorf("%v blobs still use the link", n)
 				}
 			})
@@ -193,7 +193,7 @@ func TestDisplacedImageArrivesSigned(t *testing.T) {
 		first := hq.push("shop/web:1", image(140*slowRate, 1))
 		sigRef := "shop/web:" + strings.Replace(first, ":", "-", 1) + ".sig"
 		signature := hq.push(sigRef, image(100, 1))
-		city.shows(sigRef, signature)
+		city.waitServes(sigRef, signature)
 		second := hq.push("shop/web:2", image(150*slowRate, 1))
 
 		time.Sleep(200 * time.Second)
@@ -201,8 +201,8 @@ func TestDisplacedImageArrivesSigned(t *testing.T) {
 			t.Fatalf("the city has %v", tags)
 		}
 		time.Sleep(100 * time.Second)
-		city.shows("shop/web:2", second)
-		city.loses("shop/web:1", sigRef)
+		city.waitServes("shop/web:2", second)
+		city.waitGone("shop/web:1", sigRef)
 	})
 }
 
@@ -260,13 +260,13 @@ func TestCorrectionOfAnAbortedRollout(t *testing.T) {
 	for name, as := range map[string]string{"channel": live, "own tag": build} {
 		subtestInWorld(t, name, func(t *testing.T) {
 			hq, near, far := slowTree(t, "province", spec{})
-			hq.stage()
+			hq.setStagedPolicy()
 			promote := func(size int) (startedRollout, string) {
 				digest := hq.push(build, image(size, 1))
 				return hq.promote(build+"@"+digest, strings.TrimPrefix(as, "prod/web:"), everywhere), digest
 			}
 			first, good := promote(1 << 10)
-			first.in("succeeded", 1)
+			first.waitPhase("succeeded", 1)
 			mistake, _ := promote(300 * slowRate)
 			time.Sleep(15 * time.Second)
 			mistake.steer("abort")
@@ -274,17 +274,17 @@ func TestCorrectionOfAnAbortedRollout(t *testing.T) {
 
 			began := time.Now()
 			correction, fix := promote(20 << 10)
-			correction.in("succeeded", 1)
-			far[0].shows(as, fix)
+			correction.waitPhase("succeeded", 1)
+			far[0].waitServes(as, fix)
 			if took := time.Since(began); took > 30*time.Second {
 				t.Errorf("the correction took %v", took)
 			}
 			time.Sleep(70 * time.Second) // a flight lingers for those who have followed it
-			if n := sum("fanout_transfer_active_flights", near...); n > 0 {
+			if n := sumMetric("fanout_transfer_active_flights", near...); n > 0 {
 				t.Errorf("%v blobs still use the link", n)
 			}
 			correction.steer("rollback")
-			far[0].shows(as, good)
+			far[0].waitServes(as, good)
 		})
 	}
 }

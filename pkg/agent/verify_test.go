@@ -28,23 +28,23 @@ func testVerifyNotLookedAt(t *testing.T) {
 	gd := tree["hq/gd"]
 	tree["hq"].push("app/web:1")
 	eventually(t, "it is equal", func() error {
-		if done, diffs := gd.verified(); done.GetState() != "equal" || done.GetRefs() != 1 || len(diffs) != 0 {
+		if done, diffs := gd.runVerify(); done.GetState() != "equal" || done.GetRefs() != 1 || len(diffs) != 0 {
 			return fmt.Errorf("%v %v", done, diffs)
 		}
 		return nil
 	})
-	gd.state("app/web:1", "") // otherwise the deleted tag would be delivered again
-	g.refuses(func(*http.Request) bool { return true })
-	done, diffs := gd.verified()
+	gd.waitRefState("app/web:1", "") // otherwise the deleted tag would be delivered again
+	g.refuseRequests(func(*http.Request) bool { return true })
+	done, diffs := gd.runVerify()
 	if done.GetState() != "unknown" || !strings.HasPrefix(done.GetReason(), "the registry ") ||
 		len(diffs) != 1 || diffs[0].GetKind() != local.KindUnreadable || done.GetDifferences() != 1 {
 		t.Errorf("%v %v", done, diffs)
 	}
-	g.refuses(nil)
+	g.refuseRequests(nil)
 	must(t, gd.Registry.DeleteTag(t.Context(), "app/web", "1"))
 	gd.Agent.queue.Add(queue.Key{Repository: "app/web", Tag: "1"})
 	eventually(t, "the difference is accepted", func() error {
-		done, diffs := gd.verified()
+		done, diffs := gd.runVerify()
 		if done.GetState() != "accepted" || len(diffs) != 1 || !diffs[0].GetAccepted() ||
 			diffs[0].GetKind() != local.KindMissingTag ||
 			!strings.Contains(diffs[0].GetReason(), causes.DifferenceAccepted().GetSummary()) {
@@ -68,7 +68,7 @@ func testVerifyRepairsOwnGroups(t *testing.T) {
 	bob := guard.WithLogin(t.Context(), &login.Person{Name: "bob", Expiry: time.Now().Add(time.Hour)})
 	for _, repair := range []bool{false, true} {
 		eventually(t, fmt.Sprintf("both sites, repair %v", repair), func() error {
-			results := &sent[adminv1.VerifyResponse]{}
+			results := &recordingStream[adminv1.VerifyResponse]{}
 			_, err := hq.guard(guard.Login).Do(bob, adminv1.AdminService_Verify_FullMethodName, &adminv1.VerifyRequest{Repair: repair},
 				func(ctx context.Context, req any) (any, error) {
 					results.ctx = ctx

@@ -35,7 +35,7 @@ func TestVirtualTime(t *testing.T) {
 				if security == "tls" {
 					specs = withKeys(t, specs...)
 				}
-				sites := lay(t, specs...)
+				sites := prepareSites(t, specs...)
 				link := sites["hq-a"].world.Link("hq", "hq/gd")
 				link.Shape(world.Mbit, 40*time.Millisecond)
 				before := len(bubbleGoroutines())
@@ -45,8 +45,8 @@ func TestVirtualTime(t *testing.T) {
 				time.Sleep(10 * time.Second)
 
 				digest := sites["hq-a"].push("team/app:1", image(mib, 1))
-				sites["gd-a"].shows("team/app:1", digest)
-				sites["gd-b"].shows("team/app:1", digest)
+				sites["gd-a"].waitServes("team/app:1", digest)
+				sites["gd-b"].waitServes("team/app:1", digest)
 
 				link.Silence() // so that nobody gets an answer to a goodbye
 				for _, sp := range slices.Backward(specs) {
@@ -82,7 +82,7 @@ func waitsSoFar() map[string]int64 {
 func TestIdle(t *testing.T) {
 	const maxGoroutines, maxWakeUps = 90, 1050 // for each agent; the wake-ups are those of a minute
 	inWorldAlone(t, func(t *testing.T) {
-		sites := lay(t, spec{name: "hq-a", group: "hq", fake: true}, spec{name: "sz-a", group: "hq/sz", fake: true})
+		sites := prepareSites(t, spec{name: "hq-a", group: "hq", fake: true}, spec{name: "sz-a", group: "hq/sz", fake: true})
 		others := len(bubbleGoroutines())
 		sites["hq-a"].start()
 		sites["sz-a"].start()

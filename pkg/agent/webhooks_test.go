@@ -115,17 +115,17 @@ func testWebhooksRefusedBelow(t *testing.T) {
 func TestWebhooks_None(t *testing.T) { inWorld(t, testWebhooksNone) }
 
 func testWebhooksNone(t *testing.T) {
-	c := newCounting(t, embeddedRegistry(t))
-	m := newMaster(t, c.direct, "").start().ready()
-	c.put(t, "app/web", "1", note("1"))
-	m.publishes("app/web:1")
+	c := newCountingRegistry(t, embeddedRegistry(t))
+	m := newMaster(t, c.direct, "").start().waitReady()
+	c.put(t, "app/web", "1", annotatedIndex("1"))
+	m.waitPublished("app/web:1")
 	says := func(polled bool) {
 		t.Helper()
 		eventually(t, fmt.Sprintf("polled: %t", polled), func() error {
-			rec, _ := m.Node.Catalog().Get(at("app/web:1"))
-			text := whereText(m.overview.Where(at("app/web:1"), rec))
+			rec, _ := m.Node.Catalog().Get(refOf("app/web:1"))
+			text := whereText(m.overview.Where(refOf("app/web:1"), rec))
 			known := !strings.Contains(text, "Newer pushes to hq-a are not known: its registry was last read at")
-			if err := m.overview.UnknownRef(m.Node.Health(), at("app/new:1")); strings.Contains(err.Error(), "newer pushes to hq-a are not known") != polled {
+			if err := m.overview.UnknownRef(m.Node.Health(), refOf("app/new:1")); strings.Contains(err.Error(), "newer pushes to hq-a are not known") != polled {
 				return err
 			}
 			doctor := m.doctor.CheckWebhooks(false).Detail + m.doctor.CheckPushes().Detail
@@ -140,11 +140,11 @@ func testWebhooksNone(t *testing.T) {
 	m.publisher.WebhookAccepted()
 	says(false)
 	m.Checks.Update(func(s *local.RegistryState) { s.SweptSince = time.Now().Add(-publish.FirstSweepTime) })
-	c.put(t, "app/web", "2", note("2"))
-	m.publishes("app/web:2")
+	c.put(t, "app/web", "2", annotatedIndex("2"))
+	m.waitPublished("app/web:2")
 	says(true)
 	m.publisher.WebhookAccepted()
 	m.stop()
-	m.start().ready()
+	m.start().waitReady()
 	says(false)
 }

@@ -32,8 +32,8 @@ func testWhereAsksTheSites(t *testing.T) {
 	}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
 	first, second := hq.push("app/web:1"), hq.push("app/web:2")
-	gd.shows("app/web:1", first)
-	gd.shows("app/web:2", second)
+	gd.waitServes("app/web:1", first)
+	gd.waitServes("app/web:2", second)
 	says := func(state, digest string) {
 		t.Helper()
 		eventually(t, "where says "+state, func() error {
@@ -67,8 +67,8 @@ func testWhereAsksTheSites(t *testing.T) {
 
 	from, err := name.ParseReference(gd.reg+"/app/web:2", name.Insecure)
 	must(t, err)
-	image, err := remote.Get(from, via(t))
+	image, err := remote.Get(from, viaTestNetwork(t))
 	must(t, err)
-	must(t, remote.Tag(from.Context().Tag("1"), image, via(t)))
+	must(t, remote.Tag(from.Context().Tag("1"), image, viaTestNetwork(t)))
 	says("drifted", second)
 }

@@ -25,12 +25,12 @@ import (
 func TestWhere_FindsPush(t *testing.T) { inWorld(t, testWhereFindsPush) }
 
 func testWhereFindsPush(t *testing.T) {
-	c := newCounting(t, embeddedRegistry(t))
-	c.put(t, "app/old", "1", note("old"))
+	c := newCountingRegistry(t, embeddedRegistry(t))
+	c.put(t, "app/old", "1", annotatedIndex("old"))
 	m := newMaster(t, c.direct, "")
 	m.cfg.Sweep.Interval = time.Hour
-	m.start().ready()
-	m.leaves("app/old:1")
+	m.start().waitReady()
+	m.waitOldImages("app/old:1")
 	eventually(t, "the sweep is reported", func() error {
 		if len(m.overview.UnreadRegistries()) == 0 {
 			return errors.New("not yet")
@@ -43,11 +43,11 @@ func testWhereFindsPush(t *testing.T) {
 		err := s.Where(&adminv1.WhereRequest{Ref: ref}, out)
 		return out.got, err
 	}
-	c.put(t, "app/new", "1", note("new"))
+	c.put(t, "app/new", "1", annotatedIndex("new"))
 	if w, err := where("app/new:1"); err != nil || w.GetRevision() == 0 {
 		t.Errorf("where: %v, %v", w, err)
 	}
-	c.put(t, "app/new", "2", note("newer"))
+	c.put(t, "app/new", "2", annotatedIndex("newer"))
 	if w, err := s.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/new:2", Site: "hq-a"}); err != nil || w.GetAnswer() == "" {
 		t.Errorf("why: %v, %v", w, err)
 	}
@@ -60,7 +60,7 @@ func testWhereFindsPush(t *testing.T) {
 			t.Errorf("%s: %v, %v; want %s", ref, w, err, want)
 		}
 	}
-	if err := m.overview.UnknownRef(m.Node.Health(), at("app/new:3")); !strings.Contains(err.Error(), "'fanoutctl publish app/new:3' at headquarters") {
+	if err := m.overview.UnknownRef(m.Node.Health(), refOf("app/new:3")); !strings.Contains(err.Error(), "'fanoutctl publish app/new:3' at headquarters") {
 		t.Errorf("without asking the registry: %v", err)
 	}
 }
@@ -70,10 +70,10 @@ func testWhereFindsPush(t *testing.T) {
 func TestWhere_NotPublishedYet(t *testing.T) { inWorld(t, testWhereNotPublishedYet) }
 
 func testWhereNotPublishedYet(t *testing.T) {
-	c := newCounting(t, embeddedRegistry(t))
+	c := newCountingRegistry(t, embeddedRegistry(t))
 	m := newMaster(t, c.direct, "")
 	m.cfg.Sweep.Interval = time.Hour
-	m.start().ready()
+	m.start().waitReady()
 	eventually(t, "its site has reported", func() error {
 		if state := m.overview.Tree("").GetGroups()[0].GetMembers()[0].GetState(); state != "synced" {
 			return errors.New(state)
@@ -92,7 +92,7 @@ func testWhereNotPublishedYet(t *testing.T) {
 	}
 	busy := queue.Key{Repository: "app/new", Tag: "1"}
 	must(t, m.queue.Take(t.Context(), busy))
-	c.put(t, "app/new", "1", note("new"))
+	c.put(t, "app/new", "1", annotatedIndex("new"))
 	var all sync.WaitGroup
 	for name, ask := range map[string]func() error{"where": where, "why": why} {
 		all.Go(func() {
@@ -127,12 +127,12 @@ func (s *imageStream) Send(x *adminv1.ImagesResponse) error {
 func TestImages_FindsPushes(t *testing.T) { inWorld(t, testImagesFindsPushes) }
 
 func testImagesFindsPushes(t *testing.T) {
-	c := newCounting(t, embeddedRegistry(t))
-	c.put(t, "app/new", "0", note("old"))
+	c := newCountingRegistry(t, embeddedRegistry(t))
+	c.put(t, "app/new", "0", annotatedIndex("old"))
 	m := newMaster(t, c.direct, "")
 	m.cfg.Sweep.Interval = time.Hour
-	m.start().ready()
-	m.leaves("app/new:0")
+	m.start().waitReady()
+	m.waitOldImages("app/new:0")
 	s := m.admin
 	lists := func(want ...string) {
 		t.Helper()
@@ -142,19 +142,19 @@ func testImagesFindsPushes(t *testing.T) {
 		}
 	}
 	lists()
-	one, two := c.put(t, "app/new", "1", note("one")), c.put(t, "app/new", "2", note("two"))
+	one, two := c.put(t, "app/new", "1", annotatedIndex("one")), c.put(t, "app/new", "2", annotatedIndex("two"))
 	lists("app/new:1@"+one, "app/new:2@"+two)
-	moved := c.put(t, "app/new", "1", note("moved"))
+	moved := c.put(t, "app/new", "1", annotatedIndex("moved"))
 	lists("app/new:1@"+moved, "app/new:2@"+two)
 	req := &adminv1.WhereRequest{Ref: "app/new@" + moved}
 	if err := m.overview.Understand(req); err != nil || req.GetRef() != "app/new:1" {
 		t.Errorf("%v, %v", req, err)
 	}
-	again := c.put(t, "app/new", "2", note("moved, too"))
+	again := c.put(t, "app/new", "2", annotatedIndex("moved, too"))
 	if w, err := s.Why(t.Context(), &adminv1.WhyRequest{Ref: "app/new:2", Site: "hq-a"}); err != nil || w.GetDigest() != again {
 		t.Errorf("why: %v, %v; want %s", w, err, again)
 	}
-	c.put(t, "app/seen", "1", note("seen"))
+	c.put(t, "app/seen", "1", annotatedIndex("seen"))
 	if d, err := s.Describe(t.Context(), &adminv1.DescribeRequest{Name: "app/seen:1"}); err != nil || d.GetKind() != "ref" {
 		t.Errorf("describe: %v, %v", d, err)
 	}
@@ -166,9 +166,9 @@ func TestImages_Held(t *testing.T) { inWorld(t, testImagesHeld) }
 func testImagesHeld(t *testing.T) {
 	tree := runTree(t, nil, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	digest := hq.push("prod/web:1")
-	gd.state("prod/web:1", "held")
+	gd.waitRefState("prod/web:1", "held")
 	images := func() (all []*adminv1.ImagesResponse) {
 		_ = gd.overview.Images(t.Context(), nil, func(*catalogv1.Record) int64 { return 0 },
 			func(x *adminv1.ImagesResponse) error { all = append(all, x); return nil })
@@ -178,7 +178,7 @@ func testImagesHeld(t *testing.T) {
 		t.Errorf("%v", got)
 	}
 	at := hq.Node.Catalog().Position().GetRevision()
-	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: &catalogv1.Unpublish{Revision: at + 1, Expect: at, Repository: "prod/web", Tag: "1"}}})
+	hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: &catalogv1.Unpublish{Revision: at + 1, Expect: at, Repository: "prod/web", Tag: "1"}}})
 	eventually(t, "the image is gone", func() error {
 		if got := images(); len(got) > 0 {
 			return fmt.Errorf("%v", got)

@@ -15,7 +15,7 @@ func TestWhere_OnlyWhatWasReported(t *testing.T) { inWorld(t, testWhereOnlyWhatW
 
 func testWhereOnlyWhatWasReported(t *testing.T) {
 	hq := runTree(t, nil, "hq")["hq"]
-	ref := at("app/web:1")
+	ref := refOf("app/web:1")
 	pushed := hq.push(ref.String())
 	eventually(t, "it is published", func() error {
 		if raw, _ := hq.desired.Record(ref); raw == nil {

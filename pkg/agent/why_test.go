@@ -89,13 +89,13 @@ func TestWhy_Refusals(t *testing.T) {
 			h.harbor.SetProject("fixed", harbortest.Project{})
 			if r.before {
 				first := h.hq.push(r.ref)
-				h.gd.shows(r.ref, first)
-				h.gd.state(r.ref, "")
+				h.gd.waitServes(r.ref, first)
+				h.gd.waitRefState(r.ref, "")
 			}
 			undo := r.turn(h)
 			digest := h.hq.push(r.ref)
-			h.gd.state(r.ref, "failed")
-			h.hq.state(r.ref, "")
+			h.gd.waitRefState(r.ref, "failed")
+			h.hq.waitRefState(r.ref, "")
 			var w *adminv1.WhyResponse
 			eventually(t, "no attempt is running, and the site itself answers", func() error {
 				w = h.hq.whyPublished(r.ref, "s1")
@@ -107,7 +107,7 @@ func TestWhy_Refusals(t *testing.T) {
 			golden(t, r.name, agenttest.WhyText(w))
 			undo()
 			h.gd.queue.Hurry()
-			h.gd.shows(r.ref, digest)
+			h.gd.waitServes(r.ref, digest)
 		})
 	}
 }
@@ -121,10 +121,10 @@ func testWhyRegistryHangs(t *testing.T) {
 	g := newGate(t, "http://"+oci.reg)
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
 	hq, gd := tree["hq"], tree["hq/gd"]
-	let := g.blocks(t, func(*http.Request) bool { return true })
+	let := g.blockRequests(t, func(*http.Request) bool { return true })
 	digest := hq.push("app/web:1")
-	hq.state("app/web:1", "")
-	gd.state("app/web:1", "waiting")
+	hq.waitRefState("app/web:1", "")
+	gd.waitRefState("app/web:1", "waiting")
 	var text string
 	eventually(t, "why reports it", func() error {
 		gd.monitor.SetRegistryError(fmt.Errorf("ping registry: %w", context.DeadlineExceeded)) // as the check of the registry does some seconds later
@@ -135,7 +135,7 @@ func testWhyRegistryHangs(t *testing.T) {
 	})
 	golden(t, "registry-silent-at-first", text)
 	let()
-	gd.shows("app/web:1", digest)
+	gd.waitServes("app/web:1", digest)
 }
 
 // TestWhy_ContentFirst: if a site has only the content of a ref, why reports what its tag waits for.
@@ -144,14 +144,14 @@ func TestWhy_ContentFirst(t *testing.T) { inWorld(t, testWhyContentFirst) }
 func testWhyContentFirst(t *testing.T) {
 	g := newGate(t, embeddedRegistry(t))
 	tree := runTree(t, map[string]*gate{"hq/gd": g}, "hq", "hq/gd")
-	let := g.blocks(t, func(r *http.Request) bool {
+	let := g.blockRequests(t, func(r *http.Request) bool {
 		return r.Method != http.MethodGet && r.Method != http.MethodHead && strings.Contains(r.URL.Path, "/prod/web/")
 	})
 	hq := tree["hq"]
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	hq.push("prod/web:1")
 	eventually(t, "the answer names the promotion", func() error {
-		if raw, _ := hq.desired.Record(at("prod/web:1")); raw == nil {
+		if raw, _ := hq.desired.Record(refOf("prod/web:1")); raw == nil {
 			return errors.New("it is not published yet")
 		}
 		w := hq.why("prod/web:1", "s1")
@@ -161,7 +161,7 @@ func testWhyContentFirst(t *testing.T) {
 		return nil
 	})
 	let()
-	tree["hq/gd"].state("prod/web:1", "held")
+	tree["hq/gd"].waitRefState("prod/web:1", "held")
 }
 
 // TestWhy_Waits: why explains waits that are not failures.
@@ -174,13 +174,13 @@ func testWhyWaits(t *testing.T) {
 
 	// The city waits for the province. Otherwise its requests could fill the province's spool first, and a receipt does
 	// not count what the spool has already.
-	let := g.blocks(t, func(*http.Request) bool { return true })
+	let := g.blockRequests(t, func(*http.Request) bool { return true })
 	digest := hq.push("app/web:1")
-	gd.shows("app/web:1", digest)
+	gd.waitServes("app/web:1", digest)
 	let()
 	for _, l := range []*live{gd, sz} {
-		l.shows("app/web:1", digest)
-		l.state("app/web:1", "")
+		l.waitServes("app/web:1", digest)
+		l.waitRefState("app/web:1", "")
 	}
 	eventually(t, "the city has reported to headquarters", func() error {
 		if !slices.ContainsFunc(hq.Node.Health().Sites, func(h *treev1.SiteHealth) bool { return h.GetSite() == "s2" }) {
@@ -210,10 +210,10 @@ func testWhyWaits(t *testing.T) {
 		t.Errorf("an unknown site: %v", err)
 	}
 
-	hq.stage("prod/**")
+	hq.setStagedPolicy("prod/**")
 	hq.push("prod/web:1")
 	for _, l := range []*live{gd, sz} {
-		l.state("prod/web:1", "held")
+		l.waitRefState("prod/web:1", "held")
 	}
 	golden(t, "promotion", agenttest.WhyText(hq.whyPublished("prod/web:1", "s2")))
 	eventually(t, "held refs are not pending work", func() error {
@@ -226,11 +226,11 @@ func testWhyWaits(t *testing.T) {
 		}
 		return nil
 	})
-	hq.promote("r1", []string{"prod/web:1"}, same, "hq/gd", "hq/gd/sz")
-	hq.observe("r1", "hq/gd", "staged")
-	sz.state("prod/web:1", "held", "r1")
-	gd.state("prod/web:1", "")
-	hq.state("prod/web:1", "")
+	hq.promote("r1", []string{"prod/web:1"}, sameRef, "hq/gd", "hq/gd/sz")
+	hq.proposeObservation("r1", "hq/gd", "staged")
+	sz.waitRefState("prod/web:1", "held", "r1")
+	gd.waitRefState("prod/web:1", "")
+	hq.waitRefState("prod/web:1", "")
 	golden(t, "wave", agenttest.WhyText(hq.why("prod/web:1", "s2")))
 	golden(t, "wave-asked-below", agenttest.WhyText(gd.why("prod/web:1", "s2")))
 	hq.steer("r1", "rollback")
@@ -242,7 +242,7 @@ func testWhyWaits(t *testing.T) {
 		return nil
 	})
 
-	gd.must(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: &catalogv1.Freeze{
+	gd.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: &catalogv1.Freeze{
 		Group: "hq/gd", Reason: "the fair", By: "user/li", Until: timestamppb.New(time.Now().Add(time.Hour)),
 	}}}})
 	eventually(t, "the city knows the freeze", func() error {
@@ -253,7 +253,7 @@ func testWhyWaits(t *testing.T) {
 	})
 	hq.push("app/web:1")
 	for _, l := range []*live{gd, sz} {
-		l.state("app/web:1", "held", "frozen in hq/gd by user/li")
+		l.waitRefState("app/web:1", "held", "frozen in hq/gd by user/li")
 	}
 	eventually(t, "headquarters reports it", func() error {
 		if w := hq.why("app/web:1", "s2"); w.GetCause() != cause.Frozen {
@@ -263,7 +263,7 @@ func testWhyWaits(t *testing.T) {
 	})
 	golden(t, "frozen", agenttest.WhyText(hq.whyPublished("app/web:1", "s2")))
 
-	hq.must(&catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{NoteConflict: &catalogv1.NoteConflict{Conflict: &catalogv1.Conflict{
+	hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_NoteConflict{NoteConflict: &catalogv1.NoteConflict{Conflict: &catalogv1.Conflict{
 		Repository: "app/web", Tag: "1", Target: &catalogv1.Descriptor{MediaType: "application/vnd.oci.image.manifest.v1+json", Digest: digest, Size: 1}, Site: "s9", Winner: "sha256:" + strings.Repeat("0", 64), Reason: "test",
 	}}}})
 	golden(t, "conflict", agenttest.WhyText(hq.why("app/web:1", "s0")))

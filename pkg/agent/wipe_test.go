@@ -35,12 +35,12 @@ func TestWipe_IsNoDeletion(t *testing.T) {
 					spec{name: "p", group: "hq/p"})
 				a := sites["a"]
 				digest := a.push("app/web:1", image(100, 1))
-				a.quiet("app/web:1", digest)
+				a.waitDeliveredEverywhere("app/web:1", digest)
 				time.Sleep(15 * time.Second) // the marker is raised
 				before(a, digest)
 				a.faulty.Wipe()
-				a.shows("app/web:1", digest)
-				a.record("app/web:1", "live")
+				a.waitServes("app/web:1", digest)
+				a.waitRecordState("app/web:1", "live")
 			})
 		})
 	}
