@@ -261,21 +261,6 @@ func (s *site) requireCtlFails(words string, args ...string) {
 	}
 }
 
-// must runs a command that must succeed, and reads its document.
-func (s *site) must(doc any, args ...string) {
-	s.t.Helper()
-	out, code := s.ctl(append(args, "-o", "json")...)
-	if code != 0 {
-		s.t.Fatalf("fanoutctl %v: exit code %d", args, code)
-	}
-	if doc == nil {
-		return
-	}
-	if err := json.Unmarshal(out, doc); err != nil {
-		s.t.Fatalf("fanoutctl %v: %v: %s", args, err, out)
-	}
-}
-
 // ctlJSON runs fanoutctl with -o json, which must succeed, and decodes its output.
 func (s *site) ctlJSON(into any, args ...string) {
 	s.t.Helper()

@@ -369,26 +369,6 @@ func (s *site) waitAlive() {
 	})
 }
 
-// resident returns how much memory a site's process uses, in bytes.
-func (s *site) resident() int64 {
-	s.t.Helper()
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.cmd.Process.Pid))
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	for line := range strings.Lines(string(status)) {
-		if rest, ok := strings.CutPrefix(line, "VmRSS:"); ok {
-			kib, err := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64)
-			if err != nil {
-				s.t.Fatal(err)
-			}
-			return kib << 10
-		}
-	}
-	s.t.Fatalf("no VmRSS: %s", status)
-	return 0
-}
-
 // resubscribe restarts a site with another subscription.
 func (s *site) resubscribe(patterns ...string) {
 	s.t.Helper()

@@ -77,7 +77,7 @@ func TestHeadquartersRestoredFromABackup_Long(t *testing.T) {
 			}
 			backup := filepath.Join(t.TempDir(), "catalog")
 			var saved restoredDoc
-			hq.must(&saved, "catalog", "save", backup)
+			hq.ctlJSON(&saved, "catalog", "save", backup)
 			if saved.Revision != 3 || saved.Records != 3 {
 				t.Fatalf("saved: %+v", saved)
 			}
@@ -97,7 +97,7 @@ func TestHeadquartersRestoredFromABackup_Long(t *testing.T) {
 				other = sites["hq-b"]
 			}
 			var restored restoredDoc
-			other.must(&restored, "catalog", "restore", backup) // at a member that is not the root
+			other.ctlJSON(&restored, "catalog", "restore", backup) // at a member that is not the root
 			if restored.Revision != 3 || restored.Records != 3 || restored.From != saved.Epoch || restored.Epoch == saved.Epoch {
 				t.Errorf("restored: %+v after %+v", restored, saved)
 			}
@@ -146,7 +146,7 @@ func TestHeadquartersRestoredFromABackup_Long(t *testing.T) {
 			if survives {
 				// What was pushed after the backup is not treated as a new push. It is published only on
 				// request.
-				hq.must(nil, "publish", "app/web:4", "--wait")
+				hq.mustCtl("publish", "app/web:4", "--wait")
 				for _, s := range sites {
 					waitServes(t, s, "app/web:4", digests["app/web:4"])
 				}
@@ -180,7 +180,7 @@ func TestHeadquartersAdoptsFromAProvince_Long(t *testing.T) {
 	destroyGroup("", hq)
 	hq.requireCtlFails("app/**", "catalog", "adopt", "--from", gd.fabric)
 	var restored restoredDoc
-	hq.must(&restored, "catalog", "adopt", "--from", fs.fabric)
+	hq.ctlJSON(&restored, "catalog", "adopt", "--from", fs.fabric)
 	if restored.Revision != 2 || restored.Records != 2 {
 		t.Errorf("adopted: %+v", restored)
 	}
@@ -237,7 +237,7 @@ func TestHeadquartersStartsEmpty_Long(t *testing.T) {
 	}
 	for _, s := range []*site{gd, sz} {
 		foreign(hq, s)
-		s.must(nil, "epoch", "accept")
+		s.mustCtl("epoch", "accept")
 		waitServes(t, s, "app/web:1", first)
 		waitServes(t, s, "app/web:2", second)
 		waitServes(t, s, "app/old:1", digests["app/old:1"]) // not in the new catalog

@@ -188,14 +188,14 @@ func TestParentSendsHugeMessages(t *testing.T) {
 
 	right.set(true)
 	groupSays(t, gd, "not attached to a parent", addr, "larger than max")
-	before, calls := gd.resident(), bad.calls.Load()
+	before, calls := gd.memory("VmRSS"), bad.calls.Load()
 	eventually(t, "more huge messages", func() error {
 		if n := bad.calls.Load() - calls; n < 3 {
 			return fmt.Errorf("asked %d times", n)
 		}
 		return nil
 	})
-	if after := gd.resident(); after > before+48<<20 {
+	if after := gd.memory("VmRSS"); after > before+48<<20 {
 		t.Errorf("the process grew from %d to %d bytes", before, after)
 	}
 	waitComplete(t, gd, "app/web", "1", first)

@@ -27,14 +27,14 @@ func testRollbackCommonImage(t *testing.T) {
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: refs})
 		must(t, err)
 		ids = append(ids, r.GetRollout().GetId())
-		hq.waitEnded(r.GetRollout().GetId(), catalog.RolloutSucceeded)
+		hq.waitPhase(r.GetRollout().GetId(), catalog.RolloutSucceeded)
 	}
 	shop, bank := ids[0], ids[1]
 	if got := hq.Node.Catalog().Shared(hq.Node.Catalog().Rollout(shop)); len(got) != 1 || got["prod/cache:1"] != bank {
 		t.Errorf("before the rollback: %v", got)
 	}
 	hq.steer(shop, catalog.SteerRollback)
-	hq.waitEnded(shop, catalog.RolloutRolledBack)
+	hq.waitPhase(shop, catalog.RolloutRolledBack)
 	tree["hq/gd"].waitRefState("prod/web:1", "held")
 	snap := hq.Node.Catalog()
 	rec, _ := snap.Get(catalog.Ref{Repository: "prod/cache", Tag: "1"})
@@ -62,13 +62,13 @@ func testRollbackOtherProduct(t *testing.T) {
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: refs,
 			Release: &catalogv1.ReleaseFile{Name: name, Version: "1", Sha256: strings.Repeat("0", 64)}})
 		must(t, err)
-		hq.waitEnded(r.GetRollout().GetId(), catalog.RolloutSucceeded)
+		hq.waitPhase(r.GetRollout().GetId(), catalog.RolloutSucceeded)
 		return r.GetRollout().GetId()
 	}
 	mall := start("mall", "prod/mall:1", "prod/ingress:1")
 	start("platform", "prod/ingress:1")
 	hq.steer(mall, catalog.SteerRollback)
-	hq.waitEnded(mall, catalog.RolloutRolledBack)
+	hq.waitPhase(mall, catalog.RolloutRolledBack)
 	tree["hq/gd"].waitRefState("prod/mall:1", "held")
 	tree["hq/gd"].waitServes("prod/ingress:1", digest)
 }

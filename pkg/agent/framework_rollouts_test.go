@@ -366,17 +366,6 @@ func (r *releasing) apply(version, sum string, change func(*adminv1.StartRollout
 	return r.s.StartRollout(r.t.Context(), req)
 }
 
-// waitEnded waits until a rollout has ended.
-func (r *releasing) waitEnded(id, phase string) {
-	r.t.Helper()
-	eventually(r.t, "the rollout is "+phase, func() error {
-		if x := r.Node.Catalog().Rollout(id); x.GetPhase() != phase {
-			return fmt.Errorf("%v", x)
-		}
-		return nil
-	})
-}
-
 const everywhere = `{name: all, groups: ["**"]}`
 
 // promoteToStable promotes refs as "stable" to all groups.

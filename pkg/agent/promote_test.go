@@ -31,11 +31,11 @@ func testRolloutNewTag(t *testing.T) {
 		tree["hq/gd"].waitRefState(ref, "held")
 	}
 	hq.promote("r1", refs, sameRef, "hq", "hq/gd")
-	hq.waitEnded("r1", catalog.RolloutSucceeded)
+	hq.waitPhase("r1", catalog.RolloutSucceeded)
 	other := hq.rolloutOf("r2", refs[:2], sameRef, "hq", "hq/gd")
 	other.Items, other.Unchanged = other.Items[:1], other.Items[1:]
 	hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_StartRollout{StartRollout: &catalogv1.StartRollout{Rollout: other}}})
-	hq.waitEnded("r2", catalog.RolloutSucceeded)
+	hq.waitPhase("r2", catalog.RolloutSucceeded)
 	final := proto.CloneOf(hq.Node.Catalog().Rollout("r1"))
 	final.Settled = true // as after a hundred others
 	if why := hq.Node.Catalog().WhyFinal(final); !strings.HasSuffix(why, "that ended; remove what was new with 'fanoutctl unpublish': prod/web:1") {
@@ -56,9 +56,9 @@ func testPromoteFix(t *testing.T) {
 		tree["hq/gd"].waitRefState(ref, "held")
 	}
 	hq.promote("r1", []string{"prod/web:1", "prod/api:1"}, sameRef, "hq/gd")
-	hq.waitEnded("r1", catalog.RolloutSucceeded)
+	hq.waitPhase("r1", catalog.RolloutSucceeded)
 	hq.steer("r1", catalog.SteerRollback)
-	hq.waitEnded("r1", catalog.RolloutRolledBack)
+	hq.waitPhase("r1", catalog.RolloutRolledBack)
 	for api, want := range map[string]int{"prod/api:1": 2, "prod/api:2": 0} {
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1", api}, DryRun: true})
 		if err != nil || len(r.GetRolledBack()) != want || strings.Contains(strings.Join(r.GetWarnings(), "\n"), "rolled back") != (want > 0) {
@@ -71,7 +71,7 @@ func testPromoteFix(t *testing.T) {
 	}
 	fixed, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/api:2"}})
 	must(t, err)
-	hq.waitEnded(fixed.GetRollout().GetId(), catalog.RolloutSucceeded)
+	hq.waitPhase(fixed.GetRollout().GetId(), catalog.RolloutSucceeded)
 	hq.mustPropose(&catalogv1.Change{Kind: &catalogv1.Change_SetPolicies{SetPolicies: &catalogv1.SetPolicies{Policies: []*catalogv1.Policy{{
 		Name: "releases", Repositories: []string{"prod/**"}, Delivery: catalog.DeliveryStaged, RolledBack: catalog.RolledBackRefuse}}}}})
 	for api, accepted := range map[string]bool{"prod/api:1": false, "prod/api:2": true} {
@@ -171,9 +171,9 @@ func testPromoteRolledBack(t *testing.T) {
 		tree[group].waitRefState("prod/web:1", "held")
 	}
 	hq.promote("r1", []string{"prod/web:1"}, sameRef, "hq/gd", "hq/lab")
-	hq.waitEnded("r1", catalog.RolloutSucceeded)
+	hq.waitPhase("r1", catalog.RolloutSucceeded)
 	hq.steer("r1", catalog.SteerRollback)
-	hq.waitEnded("r1", catalog.RolloutRolledBack)
+	hq.waitPhase("r1", catalog.RolloutRolledBack)
 	plans := hq.s.Planner
 	plans.Look = func(context.Context, string, catalog.Ref, string) (*adminv1.PublishResponse, error) {
 		return nil, status.Error(codes.DeadlineExceeded, "it hangs")
@@ -183,7 +183,7 @@ func testPromoteRolledBack(t *testing.T) {
 		t.Errorf("while the registry hangs: %v", err)
 	}
 	hq.promote("r2", []string{"prod/web:1"}, sameRef, "hq/lab")
-	hq.waitEnded("r2", catalog.RolloutSucceeded)
+	hq.waitPhase("r2", catalog.RolloutSucceeded)
 	eventually(t, "where and why advise to push a fixed image", func() error {
 		where, err := hq.whereIs("prod/web:1")
 		if text := whereText(where); err != nil || !strings.Contains(text, "push a fixed image") || strings.Contains(text, "promote prod/web:1") {
@@ -219,7 +219,7 @@ func testPromoteUnchanged(t *testing.T) {
 		t.Helper()
 		r, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: refs})
 		must(t, err)
-		hq.waitEnded(r.GetRollout().GetId(), catalog.RolloutSucceeded)
+		hq.waitPhase(r.GetRollout().GetId(), catalog.RolloutSucceeded)
 		return r
 	}
 	first := start("prod/cache:1")
@@ -244,7 +244,7 @@ func testPromoteUnchanged(t *testing.T) {
 	}
 	for _, id := range []string{shop.GetId(), bank.GetId(), first.GetRollout().GetId()} {
 		hq.steer(id, catalog.SteerRollback)
-		hq.waitEnded(id, catalog.RolloutRolledBack)
+		hq.waitPhase(id, catalog.RolloutRolledBack)
 	}
 }
 
@@ -261,7 +261,7 @@ func testPromoteVersionsWithoutLabels(t *testing.T) {
 	first, err := hq.apply("2.4.1", "1", as)
 	must(t, err)
 	hq.steer(first.GetRollout().GetId(), catalog.SteerApprove)
-	hq.waitEnded(first.GetRollout().GetId(), catalog.RolloutSucceeded)
+	hq.waitPhase(first.GetRollout().GetId(), catalog.RolloutSucceeded)
 	r, err := hq.apply("2.4.0", "0", func(r *adminv1.StartRolloutRequest) { as(r); r.DryRun = true })
 	if err != nil || len(r.GetVersions()) != 1 || len(r.GetVersions()[0].GetNow()) != 1 {
 		t.Fatalf("%v, %v", r, err)
@@ -297,7 +297,7 @@ func testPromoteAheadOfWave(t *testing.T) {
 	push("prod/web:live")
 	check("prod/web:live", "", "hq/gd", false)
 	hq.promote("r1", []string{"prod/web:live"}, sameRef, "hq", "hq/gd")
-	hq.waitEnded("r1", catalog.RolloutSucceeded)
+	hq.waitPhase("r1", catalog.RolloutSucceeded)
 
 	push("prod/web:2")
 	check("prod/web:2", "live", "hq/gd", false)

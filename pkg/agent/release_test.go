@@ -114,7 +114,7 @@ func testRolloutArchived(t *testing.T) {
 		ref, id := fmt.Sprint("app/web:", i), fmt.Sprint("r", i+1)
 		hq.pushVersion(ref, "", time.Time{})
 		hq.promote(id, []string{ref}, func(string) string { return "app/web:live" }, "hq")
-		hq.waitEnded(id, catalog.RolloutSucceeded)
+		hq.waitPhase(id, catalog.RolloutSucceeded)
 	}
 	second := hq.Node.Catalog().Rollout("r2")
 	packed, err := catalog.Archive(second)
@@ -198,7 +198,7 @@ func testReleaseBackToTheOldFile(t *testing.T) {
 		must(t, err)
 		id := r.GetRollout().GetId()
 		hq.steer(id, catalog.SteerApprove)
-		hq.waitEnded(id, catalog.RolloutSucceeded)
+		hq.waitPhase(id, catalog.RolloutSucceeded)
 		return id
 	}
 	ids := []string{release(0), release(1)}
@@ -206,7 +206,7 @@ func testReleaseBackToTheOldFile(t *testing.T) {
 		t.Errorf("the old file: %v", err)
 	}
 	hq.steer(ids[1], catalog.SteerRollback)
-	hq.waitEnded(ids[1], catalog.RolloutRolledBack)
+	hq.waitPhase(ids[1], catalog.RolloutRolledBack)
 	for i, phase := range []string{catalog.RolloutSucceeded, catalog.RolloutRolledBack} {
 		for _, dry := range []bool{true, false} {
 			r, err := hq.apply(fmt.Sprintf("2.4.%d", i), fmt.Sprint(i), func(r *adminv1.StartRolloutRequest) { r.DryRun = dry })
@@ -283,7 +283,7 @@ func testReleaseOtherNotes(t *testing.T) {
 			Release: &catalogv1.ReleaseFile{Name: "shop", Version: "1", Sha256: strings.Repeat(sum, 64), Notes: sum}})
 		must(t, err)
 		ids = append(ids, r.GetRollout().GetId())
-		hq.waitEnded(ids[len(ids)-1], catalog.RolloutSucceeded)
+		hq.waitPhase(ids[len(ids)-1], catalog.RolloutSucceeded)
 		again, err := hq.s.StartRollout(t.Context(), &adminv1.StartRolloutRequest{Refs: []string{"prod/web:1"}, Again: true,
 			Release: &catalogv1.ReleaseFile{Name: "shop", Version: "1", Sha256: strings.Repeat("0", 64)}})
 		if err != nil || !again.GetExisting() || again.GetRollout().GetId() != ids[0] {
@@ -295,7 +295,7 @@ func testReleaseOtherNotes(t *testing.T) {
 		t.Errorf("the release with other notes: %v", err)
 	}
 	hq.steer(ids[0], catalog.SteerRollback)
-	hq.waitEnded(ids[0], catalog.RolloutRolledBack)
+	hq.waitPhase(ids[0], catalog.RolloutRolledBack)
 }
 
 // TestWhy_InNoWave: a group that the plan leaves out waits for nothing, and people read how it gets the release.
@@ -308,7 +308,7 @@ func testWhyInNoWave(t *testing.T) {
 	hq.push("prod/web:1")
 	tree["hq/gd"].waitRefState("prod/web:1", "held")
 	hq.promote("r1", []string{"prod/web:1"}, sameRef, "hq")
-	hq.waitEnded("r1", catalog.RolloutSucceeded)
+	hq.waitPhase("r1", catalog.RolloutSucceeded)
 	eventually(t, "the answer names the plan", func() error {
 		w := hq.why("prod/web:1", "s1")
 		if !strings.Contains(w.GetAnswer(), "its group is in no wave of rollout r1") || !strings.HasPrefix(w.GetMend(), "add the group to a wave") {
@@ -350,9 +350,9 @@ func testWhySkipped(t *testing.T) {
 		})
 	}
 	says("run fanoutctl rollout retry r1 hq/gd")
-	hq.waitEnded("r1", catalog.RolloutAwaitingApproval)
+	hq.waitPhase("r1", catalog.RolloutAwaitingApproval)
 	hq.steer("r1", catalog.SteerApprove)
-	hq.waitEnded("r1", catalog.RolloutSucceeded)
+	hq.waitPhase("r1", catalog.RolloutSucceeded)
 	says("run fanoutctl promote prod/web:1 --plan FILE, with the file of plan p")
 }
 
