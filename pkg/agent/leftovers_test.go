@@ -14,11 +14,11 @@ import (
 
 // releaseTwice promotes two images to prod/web:live, and returns the second one.
 func releaseTwice(hq *site) (last startedRollout, digest string) {
-	hq.stage()
+	hq.setStagedPolicy()
 	for _, ref := range []string{"prod/web:v1", "prod/web:v2"} {
 		digest = hq.push(ref, image(100, 1))
 		last = hq.promote(ref+"@"+digest, "live", `{name: all, groups: ["**"]}`)
-		last.in("succeeded", 1)
+		last.waitPhase("succeeded", 1)
 	}
 	return last, digest
 }
@@ -60,20 +60,20 @@ func testDroppedRepository(t *testing.T, drop func(hq *site)) {
 	had := map[string]string{}
 	for _, ref := range []string{"app/web:1", "tools/agent:latest", "tools/agent:1", "tools/agent:2"} {
 		had[ref] = hq.push(ref, image(100, 1))
-		hq.quiet(ref, had[ref])
+		hq.waitDeliveredEverywhere(ref, had[ref])
 	}
 	release, bad := releaseTwice(hq)
 	drop(hq)
-	hq.where("prod/web:live", "a", leftoverIs(bad))
+	hq.waitRefStatus("prod/web:live", "a", leftoverIs(bad))
 
 	release.steer("rollback")
-	release.group("hq/sz", "failed", "still serves the release as prod/web:live")
-	release.ends("rolled-back")
-	hq.where("prod/web:live", "a", leftoverIs(bad))
-	hq.whySays("prod/web:live", "a", "still serves", "deletions allow --group hq/sz prod/web")
+	release.waitGroupPhase("hq/sz", "failed", "still serves the release as prod/web:live")
+	release.waitEnded("rolled-back")
+	hq.waitRefStatus("prod/web:live", "a", leftoverIs(bad))
+	hq.requireWhy("prod/web:live", "a", "still serves", "deletions allow --group hq/sz prod/web")
 	hq.purge("tools/agent:latest")
-	hq.where("tools/agent:latest", "b", purgeIs(view.PurgeRefused, "still serves"))
-	hq.whySays("tools/agent:latest", "b", "is purged, but still at b")
+	hq.waitRefStatus("tools/agent:latest", "b", purgeIs(view.PurgeRefused, "still serves"))
+	hq.requireWhy("tools/agent:latest", "b", "is purged, but still at b")
 	for rec := range a.agent.Node.Catalog().Records() {
 		if rec.GetRepository() != "app/web" {
 			t.Errorf("the city has the record %v", rec)
@@ -84,24 +84,24 @@ func testDroppedRepository(t *testing.T, drop func(hq *site)) {
 	a.start()
 	b.deleteTag("tools/agent:1")
 	time.Sleep(10 * time.Minute)
-	hq.where("tools/agent:1", "b", leftoverIs(""))
-	hq.where("tools/agent:1", "a", leftoverIs(had["tools/agent:1"]))
+	hq.waitRefStatus("tools/agent:1", "b", leftoverIs(""))
+	hq.waitRefStatus("tools/agent:1", "a", leftoverIs(had["tools/agent:1"]))
 	own := b.push("tools/agent:2", image(100, 1))
 
-	must(t, says(fmt.Sprint(removeLeftovers(hq, "hq/sz", "app/web")), "nothing was removed"))
-	hq.freezes("hq/sz", time.Hour)
-	must(t, says(fmt.Sprint(removeLeftovers(hq, "hq/sz", "**")), "frozen"))
-	b.shows("prod/web:live", bad)
-	a.shows("prod/web:live", bad)
-	hq.freezes("hq/sz", 0)
+	must(t, checkContains(fmt.Sprint(removeLeftovers(hq, "hq/sz", "app/web")), "nothing was removed"))
+	hq.freezeGroup("hq/sz", time.Hour)
+	must(t, checkContains(fmt.Sprint(removeLeftovers(hq, "hq/sz", "**")), "frozen"))
+	b.waitServes("prod/web:live", bad)
+	a.waitServes("prod/web:live", bad)
+	hq.freezeGroup("hq/sz", 0)
 	must(t, removeLeftovers(hq, "hq/sz", "**"))
 	for _, s := range []*site{a, b} {
-		must(t, errors.Join(s.gone("prod/web:live"), s.gone("tools/agent:latest")))
-		s.shows("app/web:1", had["app/web:1"])
-		hq.where("tools/agent:latest", s.name, leftoverIs(""))
+		must(t, errors.Join(s.checkGone("prod/web:live"), s.checkGone("tools/agent:latest")))
+		s.waitServes("app/web:1", had["app/web:1"])
+		hq.waitRefStatus("tools/agent:latest", s.name, leftoverIs(""))
 	}
-	b.shows("tools/agent:2", own)
-	release.group("hq/sz", "rolled-back")
+	b.waitServes("tools/agent:2", own)
+	release.waitGroupPhase("hq/sz", "rolled-back")
 }
 
 // A member that is away while its group drops a repository can't say what it still has.
@@ -111,20 +111,20 @@ func TestLeftovers_MemberIsAway(t *testing.T) {
 			spec{name: "c", group: "hq/sz"})
 		hq, c := sites["hq"], sites["c"]
 		leaked, good := hq.push("tools/agent:1", image(100, 1)), hq.push("tools/agent:2", image(100, 1))
-		hq.quiet("tools/agent:1", leaked)
-		hq.quiet("tools/agent:2", good)
+		hq.waitDeliveredEverywhere("tools/agent:1", leaked)
+		hq.waitDeliveredEverywhere("tools/agent:2", good)
 		c.kill()
 		hq.applyGroups(false, "{groups: [hq/sz], subscribe: {exclude: ['tools/**']}}")
-		hq.where("tools/agent:1", "a", leftoverIs(leaked))
+		hq.waitRefStatus("tools/agent:1", "a", leftoverIs(leaked))
 		hq.purge("tools/agent:1")
-		hq.where("tools/agent:1", "c", purgeIs(view.PurgeWaits))
-		must(t, says(fmt.Sprint(removeLeftovers(hq, "hq/sz", "tools/agent")), "tags may stay at c"))
+		hq.waitRefStatus("tools/agent:1", "c", purgeIs(view.PurgeWaits))
+		must(t, checkContains(fmt.Sprint(removeLeftovers(hq, "hq/sz", "tools/agent")), "tags may stay at c"))
 		c.start()
-		hq.where("tools/agent:1", "c", purgeIs(view.PurgeRefused))
+		hq.waitRefStatus("tools/agent:1", "c", purgeIs(view.PurgeRefused))
 
 		hq.applyGroups(false)
-		c.lacks("tools/agent", leaked)
-		sites["a"].shows("tools/agent:2", good)
+		c.waitManifestsGone("tools/agent", leaked)
+		sites["a"].waitServes("tools/agent:2", good)
 	})
 }
 
@@ -134,21 +134,21 @@ func TestLeftovers_UnkeptTag(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "a", group: "hq/sz"})
 		hq, a := sites["hq"], sites["a"]
 		old := hq.push("app/web:1", image(100, 1))
-		a.shows("app/web:1", old)
+		a.waitServes("app/web:1", old)
 		release, bad := releaseTwice(hq)
-		a.shows("app/web:2", hq.push("app/web:2", image(100, 1)))
-		hq.freezes("hq/sz", time.Hour)
+		a.waitServes("app/web:2", hq.push("app/web:2", image(100, 1)))
+		hq.freezeGroup("hq/sz", time.Hour)
 		hq.applyGroups(true, "{groups: [hq/sz], subscribe: {keep: 1, tags: {exclude: [live]}}}")
-		hq.where("prod/web:live", "a", inState("unsubscribed"))
+		hq.waitRefStatus("prod/web:live", "a", inState("unsubscribed"))
 
 		hq.purge("app/web:1")
-		a.lacks("app/web", old)
+		a.waitManifestsGone("app/web", old)
 		release.steer("rollback")
-		release.group("hq/sz", "offline", "frozen")
-		hq.where("prod/web:live", "a", leftoverIs(bad))
-		hq.freezes("hq/sz", 0)
-		release.group("hq/sz", "rolled-back")
-		must(t, a.gone("prod/web:live"))
+		release.waitGroupPhase("hq/sz", "offline", "frozen")
+		hq.waitRefStatus("prod/web:live", "a", leftoverIs(bad))
+		hq.freezeGroup("hq/sz", 0)
+		release.waitGroupPhase("hq/sz", "rolled-back")
+		must(t, a.checkGone("prod/web:live"))
 	})
 }
 
@@ -170,11 +170,11 @@ func TestLeftovers_ShadowMode(t *testing.T) {
 		}
 		takeOver(&adminv1.TakeOverRequest{Rule: "r", Sites: []string{"b"}, Repositories: []string{"prod/**"}})
 		release, bad := releaseTwice(hq)
-		b.shows("prod/web:live", bad)
+		b.waitServes("prod/web:live", bad)
 		takeOver(&adminv1.TakeOverRequest{Rule: "r", Undo: true})
 		release.steer("rollback")
-		release.group("hq/sz", "failed", "b still serves the release", "shadow mode")
-		release.ends("rolled-back")
+		release.waitGroupPhase("hq/sz", "failed", "b still serves the release", "shadow mode")
+		release.waitEnded("rolled-back")
 	})
 }
 
@@ -186,19 +186,19 @@ func TestLeftovers_OfflineCity(t *testing.T) {
 			spec{name: "once", group: "hq/once"})
 		hq := sites["hq"]
 		leaked := hq.push("tools/agent:1", image(100, 1))
-		sites["once"].shows("tools/agent:1", leaked)
+		sites["once"].waitServes("tools/agent:1", leaked)
 		release, _ := releaseTwice(hq)
 		hq.applyGroups(false, "{groups: [hq/once], subscribe: {exclude: ['tools/**']}}")
-		hq.where("tools/agent:1", "once", leftoverIs(leaked))
+		hq.waitRefStatus("tools/agent:1", "once", leftoverIs(leaked))
 		sites["never"].kill()
 		sites["once"].kill()
 		hq.kill()
 		hq.start()
 
 		hq.purge("tools/agent:1")
-		hq.where("tools/agent:1", "never", leftoverIs(""))
-		hq.where("tools/agent:1", "once", purgeIs(view.PurgeWaits))
+		hq.waitRefStatus("tools/agent:1", "never", leftoverIs(""))
+		hq.waitRefStatus("tools/agent:1", "once", purgeIs(view.PurgeWaits))
 		release.steer("rollback")
-		release.group("hq/never", "rolled-back")
+		release.waitGroupPhase("hq/never", "rolled-back")
 	})
 }
