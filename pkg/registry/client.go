@@ -2,260 +2,284 @@ package registry
 
 import (
 	"context"
-	"fmt"
-	"log/slog"
-	"net/http"
-	"net/url"
-	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
-	"github.com/google/go-containerregistry/pkg/name"
-
-	"github.com/fanout-io/fanout/internal/env"
-	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
-	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	"github.com/fanout-io/fanout/internal/registry"
 )
+
+// This file exports the client. Package internal/registry describes each name in full.
 
 // Types of registry.
 const (
-	// TypeOCI is any registry that follows the OCI distribution specification.
-	TypeOCI = "oci"
-	// TypeHarbor is Harbor 2.x.
-	TypeHarbor = "harbor"
+	TypeOCI    = registry.TypeOCI
+	TypeHarbor = registry.TypeHarbor
 )
 
 // Defaults and limits.
 const (
-	// DefaultChunkBytes is the maximum size of an upload request; see PartBytes.
-	DefaultChunkBytes = 32 << 20
-	// MaxManifestBytes is the maximum size of a manifest.
-	MaxManifestBytes = oci.MaxManifestBytes
-	// DefaultHeaderTimeout is how long a registry may take until its response begins.
-	DefaultHeaderTimeout = 60 * time.Second
-	// DefaultCommitTimeout bounds the additional time for the response to the request that closes an upload,
-	// which grows with the size of the blob: some registries copy the blob in their storage then.
-	DefaultCommitTimeout = 10 * time.Minute
-	// DefaultStallTimeout is how long a body may make no progress.
-	DefaultStallTimeout = 60 * time.Second
-	// DefaultUserAgent is the User-Agent unless Config has one.
-	DefaultUserAgent = "fanout"
-	// HarborUserAgent is always sent to Harbor, which counts a pull for every GET of a manifest unless the
-	// header has exactly this value.
-	HarborUserAgent = "harbor-registry-client"
+	DefaultChunkBytes    = registry.DefaultChunkBytes
+	MaxManifestBytes     = registry.MaxManifestBytes
+	DefaultHeaderTimeout = registry.DefaultHeaderTimeout
+	DefaultCommitTimeout = registry.DefaultCommitTimeout
+	DefaultStallTimeout  = registry.DefaultStallTimeout
+	DefaultUserAgent     = registry.DefaultUserAgent
+	HarborUserAgent      = registry.HarborUserAgent
 )
 
-// Descriptor names content: media type, digest, size, artifact type.
-type Descriptor = catalogv1.Descriptor
+// Bounds of a closure.
+const (
+	MaxDepth            = registry.MaxDepth
+	MaxClosureManifests = registry.MaxClosureManifests
+	MaxClosureBytes     = registry.MaxClosureBytes
+)
 
-// Manifest is an image manifest, an index, or another manifest, with the bytes that were pushed.
-type Manifest struct {
-	MediaType string
-	// Digest as "sha256:<64 hex>".
-	Digest  string
-	Content []byte
-}
+// Media types of manifests.
+const (
+	MediaTypeOCIManifest    = registry.MediaTypeOCIManifest
+	MediaTypeOCIIndex       = registry.MediaTypeOCIIndex
+	MediaTypeOCIArtifact    = registry.MediaTypeOCIArtifact
+	MediaTypeDockerManifest = registry.MediaTypeDockerManifest
+	MediaTypeDockerList     = registry.MediaTypeDockerList
+)
+
+// MaxEntries is the maximum number of entries in one manifest.
+const MaxEntries = registry.MaxEntries
+
+// Repositories that agents use for themselves, by their names at headquarters.
+const (
+	MarkerRepository  = registry.MarkerRepository
+	ScratchRepository = registry.ScratchRepository
+	HeldRepository    = registry.HeldRepository
+)
+
+// HoldPrefix is the prefix of every hold tag.
+const HoldPrefix = registry.HoldPrefix
+
+// The operations.
+const (
+	OpPing             = registry.OpPing
+	OpLogin            = registry.OpLogin
+	OpResolve          = registry.OpResolve
+	OpGetManifest      = registry.OpGetManifest
+	OpStatBlob         = registry.OpStatBlob
+	OpGetBlob          = registry.OpGetBlob
+	OpLookUp           = registry.OpLookUp
+	OpListRepositories = registry.OpListRepositories
+	OpListTags         = registry.OpListTags
+	OpListReferrers    = registry.OpListReferrers
+	OpPushBlob         = registry.OpPushBlob
+	OpMountBlob        = registry.OpMountBlob
+	OpPutManifest      = registry.OpPutManifest
+	OpPutTag           = registry.OpPutTag
+	OpEnterReferrer    = registry.OpEnterReferrer
+	OpDeleteTag        = registry.OpDeleteTag
+	OpDeleteManifest   = registry.OpDeleteManifest
+	OpDeleteBlob       = registry.OpDeleteBlob
+	OpReadQuota        = registry.OpReadQuota
+	OpFindProject      = registry.OpFindProject
+	OpCreateProject    = registry.OpCreateProject
+	OpUseRepository    = registry.OpUseRepository
+	OpNotify           = registry.OpNotify
+)
+
+// PartBytes is the unit of an upload's parts, if the registry accepts parts of that size.
+const PartBytes = registry.PartBytes
+
+// Bounds of a webhook.
+const (
+	MaxHookBytes = registry.MaxHookBytes
+)
+
+// Actions of an Event.
+const (
+	ActionPush   = registry.ActionPush
+	ActionDelete = registry.ActionDelete
+)
+
+// Kinds of errors, for errors.Is.
+var (
+	ErrNotFound           = registry.ErrNotFound
+	ErrUnauthorized       = registry.ErrUnauthorized
+	ErrDenied             = registry.ErrDenied
+	ErrQuota              = registry.ErrQuota
+	ErrImmutable          = registry.ErrImmutable
+	ErrReferenced         = registry.ErrReferenced
+	ErrPullRule           = registry.ErrPullRule
+	ErrReadOnly           = registry.ErrReadOnly
+	ErrProxyCache         = registry.ErrProxyCache
+	ErrTooMany            = registry.ErrTooMany
+	ErrBlobUnknown        = registry.ErrBlobUnknown
+	ErrForeignLayer       = registry.ErrForeignLayer
+	ErrBuildCache         = registry.ErrBuildCache
+	ErrDigestAlgorithm    = registry.ErrDigestAlgorithm
+	ErrUnsupported        = registry.ErrUnsupported
+	ErrSchema1            = registry.ErrSchema1
+	ErrStorage            = registry.ErrStorage
+	ErrUnavailable        = registry.ErrUnavailable
+	ErrDiskFull           = registry.ErrDiskFull
+	ErrHangs              = registry.ErrHangs
+	ErrNoProject          = registry.ErrNoProject
+	ErrNoRepository       = registry.ErrNoRepository
+	ErrName               = registry.ErrName
+	ErrNameWithoutProject = registry.ErrNameWithoutProject
+	ErrProjectName        = registry.ErrProjectName
+	ErrTooLarge           = registry.ErrTooLarge
+	ErrDigest             = registry.ErrDigest
+	ErrShadow             = registry.ErrShadow
+	ErrInvalid            = registry.ErrInvalid
+)
+
+// ErrNoList means that the fallback tag of a manifest has something other than a list of referrers.
+var ErrNoList = registry.ErrNoList
+
+// ErrEvent means that an event of a webhook has an invalid name.
+var ErrEvent = registry.ErrEvent
 
 // BlobSource is a blob that may still be arriving.
-type BlobSource interface {
-	// Size of the whole blob.
-	Size() int64
-	// Wait blocks until there is at least one byte at off, and returns how many bytes are available from off
-	// on.
-	Wait(ctx context.Context, off int64) (int64, error)
-	// ReadAt reads bytes that Wait has reported as available.
-	ReadAt(p []byte, off int64) (int, error)
-}
-
-// Config of a Client. Type and URL are required.
-type Config struct {
-	// Type of the registry: TypeOCI or TypeHarbor; empty: TypeOCI.
-	Type string
-	// URL as http(s)://HOST[:PORT], without a path.
-	URL string
-	// TokenService is the address of the registry's token service, as http(s)://HOST[:PORT]. It is required
-	// only if that is another private address than the registry's.
-	TokenService string
-	// Username; if empty, credentials are taken from ~/.docker/config.json and its helpers, or none are sent.
-	Username string
-	// Password is called at the start, and again whenever the registry refuses it, so that a renewed secret
-	// is found. A refused password is not sent again for some minutes.
-	Password func() (string, error)
-	// PasswordWritten returns when the password was last stored; nil: not known. When that changes, a refused password
-	// is sent again at once, since its account may have been repaired.
-	PasswordWritten func() time.Time
-	// CAFile contains PEM certificates to trust in addition to the system's.
-	CAFile string
-	// InsecureSkipVerify accepts any certificate.
-	InsecureSkipVerify bool
-	// UserAgent is sent with every request; empty: DefaultUserAgent. Harbor always gets HarborUserAgent.
-	UserAgent string
-	// Transport replaces the HTTP transport; CAFile and InsecureSkipVerify are ignored then.
-	Transport http.RoundTripper
-	// Env replaces the network of the machine in tests; nil: the real one.
-	Env *env.Env
-	// Logger; nil: no logs.
-	Logger *slog.Logger
-	// Rename returns the name of a repository in this registry; nil: the same name. All methods take the
-	// names that Rename takes, except for the sources of mounts. If Rename returns an error, requests about
-	// the repository are refused as ErrName, with that reason. It must be safe for concurrent use.
-	Rename func(repository string) (string, error)
-	// NewProject returns how to set up the project of a repository, before the client creates it in Harbor. After an
-	// error it does not create it. If it is nil, new projects are private.
-	NewProject func(ctx context.Context, repository string) (ProjectSettings, error)
-	// MayWrite is called before each request that changes a repository, with its name as the methods take it. If
-	// it returns false, the request is not sent, and fails as ErrShadow; else done is called after the request. nil:
-	// all are sent. It must be safe for concurrent use.
-	MayWrite func(repository string) (done func(), ok bool)
-	// ChunkBytes is the maximum size of an upload request; 0: DefaultChunkBytes.
-	ChunkBytes int64
-	// HeaderTimeout, CommitTimeout and StallTimeout; 0: the defaults.
-	HeaderTimeout, CommitTimeout, StallTimeout time.Duration
-	// ObeyRateLimit makes all requests fail with ErrTooMany without being sent, once two paths have got a 429 in a row.
-	// That lasts as long as Retry-After says, at least a second and at most a minute.
-	ObeyRateLimit bool
-}
+type BlobSource = registry.BlobSource
 
 // Client sends requests to one registry.
-type Client struct {
-	log           *slog.Logger
-	base          *url.URL
-	harbor        bool
-	chunk         int64
-	commitTimeout time.Duration
-	rename        func(string) (string, error)
-	newProject    func(context.Context, string) (ProjectSettings, error)
-	mayWrite      func(string) (func(), bool)
-	auth          *authenticator
-	transport     http.RoundTripper
-	limit         *rateLimit // nil without Config.ObeyRateLimit
-	// fallbackLocks serialises changes of a fallback tag.
-	fallbackLocks keyedLock
-	// manners is how this registry accepts uploads.
-	manners manners
-	// projectLocks serialises the creation of projects.
-	projectLocks keyedLock
-	// cancelRefused: the log has said that uploads can't be cancelled.
-	cancelRefused atomic.Bool
+type Client = registry.Client
 
-	mu sync.Mutex
-	// projects that are known to exist (Harbor).
-	projects map[string]bool
-	// kinds of projects (Harbor), see proxy_cache.go.
-	kinds map[string]projectKind
-	// noReferrers is when the registry was last found to lack the referrers API.
-	noReferrers time.Time
-	// noDeletion is the registry's last refusal to delete manifests, and noDeletionSince its time.
-	noDeletion      *Error
-	noDeletionSince time.Time
+// Closure is everything below a manifest, without its referrers.
+type Closure = registry.Closure
+
+// Config of a Client. Type and URL are required.
+type Config = registry.Config
+
+// Descriptor names content: media type, digest, size, artifact type.
+type Descriptor = registry.Descriptor
+
+// Error is a response of the registry other than success, or a missing response.
+type Error = registry.Error
+
+// Event is a change reported by a webhook.
+type Event = registry.Event
+
+// GetFunc returns a manifest by digest.
+type GetFunc = registry.GetFunc
+
+// Identity is what a registry reveals about itself without a login.
+type Identity = registry.Identity
+
+// Manifest is an image manifest, an index, or another manifest, with the bytes that were pushed.
+type Manifest = registry.Manifest
+
+// Operation is the purpose of a request to a registry.
+type Operation = registry.Operation
+
+// Parsed is the content of a manifest.
+type Parsed = registry.Parsed
+
+// PassingSource is a BlobSource that can't hold the whole blob at once.
+type PassingSource = registry.PassingSource
+
+// PlatformSelector selects manifests of an index by their platforms.
+type PlatformSelector = registry.PlatformSelector
+
+// ProjectSettings are the settings of a Harbor project.
+type ProjectSettings = registry.ProjectSettings
+
+// PullRules describes the settings of a Harbor project that can forbid a pull.
+type PullRules = registry.PullRules
+
+// Quota is the storage quota of a project, in bytes.
+type Quota = registry.Quota
+
+// QuotaRefusal is Harbor's description of a quota that a push would exceed, in Harbor's units, such as "2.9 GiB".
+type QuotaRefusal = registry.QuotaRefusal
+
+// RecentRepository is a repository of a Harbor.
+type RecentRepository = registry.RecentRepository
+
+// RedirectError is a failure of a host to which the registry redirects, such as its blob storage.
+type RedirectError = registry.RedirectError
+
+// ReferrerList is a registry's list of a manifest's referrers.
+type ReferrerList = registry.ReferrerList
+
+// TokenServiceError means that a registry names a token service at a private address other than its own.
+type TokenServiceError = registry.TokenServiceError
+
+// VisitFunc is called for a manifest after all its children.
+type VisitFunc = registry.VisitFunc
+
+// Collect returns the closure of root.
+func Collect(ctx context.Context, get GetFunc, root *Descriptor) (Closure, error) {
+	return registry.Collect(ctx, get, root)
 }
 
-// New checks cfg. It sends no request; see Ping.
-func New(cfg Config) (*Client, error) {
-	base, err := parseURL(cfg.URL)
-	if err != nil {
-		return nil, err
-	}
-	switch cfg.Type {
-	case "", TypeOCI, TypeHarbor:
-	default:
-		return nil, fmt.Errorf("registry type %q: want %s or %s: %w", cfg.Type, TypeHarbor, TypeOCI, ErrInvalid)
-	}
-	if cfg.ChunkBytes < 0 {
-		return nil, fmt.Errorf("registry chunk of %d bytes: %w", cfg.ChunkBytes, ErrInvalid)
-	}
-	reg, err := name.NewRegistry(base.Host)
-	if err != nil {
-		return nil, fmt.Errorf("registry url %q: %v: %w", cfg.URL, err, ErrInvalid)
-	}
-	// Some names are aliases of another host.
-	base.Host = reg.RegistryStr()
-	tokenService, err := parseTokenService(cfg.TokenService, base)
-	if err != nil {
-		return nil, err
-	}
-	inner, err := newTransport(cfg)
-	if err != nil {
-		return nil, err
-	}
-	c := &Client{
-		log: cfg.Logger, base: base, transport: inner, harbor: cfg.Type == TypeHarbor,
-		chunk:         or(cfg.ChunkBytes, DefaultChunkBytes),
-		commitTimeout: or(cfg.CommitTimeout, DefaultCommitTimeout),
-		rename:        cfg.Rename, newProject: cfg.NewProject, mayWrite: cfg.MayWrite,
-		projects: map[string]bool{}, kinds: map[string]projectKind{},
-	}
-	if c.log == nil {
-		c.log = slog.New(slog.DiscardHandler)
-	}
-	agent := or(cfg.UserAgent, DefaultUserAgent)
-	if c.harbor {
-		agent = HarborUserAgent
-	}
-	c.auth = &authenticator{reg: reg, creds: newCredentials(cfg, reg), harbor: c.harbor,
-		tokenService: tokenService, out: &outbound{
-			inner: inner, userAgent: agent, host: base.Host, scheme: base.Scheme,
-			header: or(cfg.HeaderTimeout, DefaultHeaderTimeout),
-			stall:  or(cfg.StallTimeout, DefaultStallTimeout),
-		}}
-	if cfg.ObeyRateLimit {
-		c.limit = new(rateLimit)
-	}
-	return c, nil
-}
+// DigestOf returns the SHA-256 digest of content.
+func DigestOf(content []byte) string { return registry.DigestOf(content) }
 
-// CloseIdleConnections closes the connections that no request uses. The client stays usable.
-func (c *Client) CloseIdleConnections() {
-	(&http.Client{Transport: c.transport}).CloseIdleConnections()
-}
+// FallbackTag returns the tag at which registries without the referrers API have the list of a digest's referrers.
+func FallbackTag(digest string) string { return registry.FallbackTag(digest) }
 
-func or[T comparable](v, otherwise T) T {
-	var zero T
-	if v == zero {
-		return otherwise
-	}
-	return v
-}
+// ForCleanup returns a context whose requests skip the check of Config.MayWrite.
+func ForCleanup(ctx context.Context) context.Context { return registry.ForCleanup(ctx) }
 
-func parseURL(s string) (*url.URL, error) {
-	u, err := url.Parse(s)
-	if err != nil {
-		return nil, fmt.Errorf("registry url: %w: %w", err, ErrInvalid)
-	}
-	switch {
-	case u.Scheme != "http" && u.Scheme != "https" || u.Host == "":
-		return nil, fmt.Errorf("registry url %q: want http://HOST[:PORT] or https://HOST[:PORT]: %w", clean(s),
-			ErrInvalid)
-	case u.User != nil:
-		return nil, fmt.Errorf("registry url: it must not contain credentials; set the user name and the "+
-			"password file: %w", ErrInvalid)
-	case strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "":
-		return nil, fmt.Errorf("registry url %q: nothing may follow the host: %w", clean(s), ErrInvalid)
-	}
-	return &url.URL{Scheme: u.Scheme, Host: u.Host}, nil
-}
+// IsCosignTag reports whether tag is that of a signature, an attestation or an SBOM in cosign's tag scheme, and
+// returns the digest of its subject.
+func IsCosignTag(tag string) (digest string, ok bool) { return registry.IsCosignTag(tag) }
 
-// Ping returns nil if the registry answers and accepts the credentials.
-func (c *Client) Ping(ctx context.Context) error {
-	in := call{op: OpPing, method: http.MethodGet, path: "/v2/", want: []int{http.StatusOK}, api: c.harbor,
-		fresh: true}
-	resp, err := c.do(ctx, in)
-	if err != nil {
-		return err
-	}
-	defer closeBody(resp)
-	if isHTML(resp.Header) {
-		return in.invalidResponse(resp, "")
-	}
-	return nil
-}
+// IsFallbackTag reports whether tag is a fallback referrers tag, and returns its digest; for SHA-512, only the
+// first half is known.
+func IsFallbackTag(tag string) (digest string, ok bool) { return registry.IsFallbackTag(tag) }
 
-// CloseIdle closes idle connections, as at the end of a program or a test.
-func (c *Client) CloseIdle() {
-	if out, ok := c.auth.out.(*outbound); ok {
-		if t, ok := out.inner.(interface{ CloseIdleConnections() }); ok {
-			t.CloseIdleConnections()
-		}
-	}
+// IsHoldTag reports whether tag is a hold tag, with which a site protects content from its registry's garbage
+// collection.
+func IsHoldTag(tag string) bool { return registry.IsHoldTag(tag) }
+
+// IsPlaceholder reports whether a digest is that of a tag's placeholder.
+func IsPlaceholder(repo, tag, digest string) bool { return registry.IsPlaceholder(repo, tag, digest) }
+
+// MarkerTag returns the tag of a site's marker in MarkerRepository.
+func MarkerTag(site string) string { return registry.MarkerTag(site) }
+
+// MayBeHost reports whether the first part of a repository could be a registry's host: it contains a dot, and more
+// parts follow.
+func MayBeHost(repository string) bool { return registry.MayBeHost(repository) }
+
+// New checks cfg, and returns a client. It sends no request.
+func New(cfg Config) (*Client, error) { return registry.New(cfg) }
+
+// ParseDistribution parses notifications of the distribution registry.
+func ParseDistribution(body []byte) ([]Event, error) { return registry.ParseDistribution(body) }
+
+// ParseHarbor parses a webhook of Harbor, in its Default or its CloudEvents format.
+func ParseHarbor(body []byte) ([]Event, error) { return registry.ParseHarbor(body) }
+
+// ParseManifest returns the content of a manifest.
+func ParseManifest(m Manifest) (Parsed, error) { return registry.ParseManifest(m) }
+
+// ParsePlatforms reads platforms as OS/ARCHITECTURE[/VARIANT].
+func ParsePlatforms(names []string) (PlatformSelector, error) { return registry.ParsePlatforms(names) }
+
+// ParseRef parses "REPOSITORY[:TAG]" as people write it; the default tag is "latest".
+func ParseRef(s string) (repository, tag string, err error) { return registry.ParseRef(s) }
+
+// PlatformOf returns the platform of an entry of an index in the same form; empty if it has none.
+func PlatformOf(index []byte, digest string) string { return registry.PlatformOf(index, digest) }
+
+// Platforms returns the platforms of an index as OS/ARCHITECTURE[/VARIANT], each once.
+func Platforms(index []byte) (out []string) { return registry.Platforms(index) }
+
+// QuotaOf returns the figures of an ErrQuota; false if err is another error.
+func QuotaOf(err error) (QuotaRefusal, bool) { return registry.QuotaOf(err) }
+
+// RetryAfter returns the registry's Retry-After in err, or 0.
+func RetryAfter(err error) time.Duration { return registry.RetryAfter(err) }
+
+// ValidDigest reports whether s is a SHA-256 digest, as images and referrers have.
+func ValidDigest(s string) bool { return registry.ValidDigest(s) }
+
+// ValidRepository reports whether s is a repository name by the OCI distribution specification.
+func ValidRepository(s string) bool { return registry.ValidRepository(s) }
+
+// ValidTag reports whether s is a valid tag.
+func ValidTag(s string) bool { return registry.ValidTag(s) }
+
+// Walk visits root and every manifest below it once, children before parents.
+func Walk(ctx context.Context, get GetFunc, root *Descriptor, visit VisitFunc) error {
+	return registry.Walk(ctx, get, root, visit)
 }

@@ -8,7 +8,8 @@
 // and the caller decides when to try again. Only a broken connection is retried here, for a short time, and a
 // lost upload session is restarted a bounded number of times.
 //
-// A [Client] is safe for concurrent use.
+// A [Client] is safe for concurrent use. Its methods, and the other aliased types, are described in
+// [github.com/fanout-io/fanout/internal/registry].
 //
 // Invariants:
 //

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/registry/oci"
 	"github.com/fanout-io/fanout/internal/transport/redial"
 	"github.com/fanout-io/fanout/pkg/registry/internal/embedded"
 )
@@ -73,27 +75,10 @@ type EmbeddedConfig struct {
 }
 
 // EmbeddedAuth decides who may use an Embedded registry. Clients of Embedded.Client need no login.
-type EmbeddedAuth struct {
-	// Htpasswd is a file with users and bcrypt hashes, as "htpasswd -B" writes it. They may do everything. The
-	// file is read again when it changes. Empty: there are no such users.
-	Htpasswd string
-	// AnonymousPull allows pulls without a login, and with a wrong one.
-	AnonymousPull bool
-	// Certificate, if set, decides about clients that show a certificate instead of a password. It must verify
-	// the certificate, and returns nil if the client may pull from a repository, or push and delete there. The
-	// repository is empty for requests about none. TLS must ask clients for certificates.
-	Certificate func(cs tls.ConnectionState, repository string, push bool) error
-}
+type EmbeddedAuth = registry.EmbeddedAuth
 
 // EmbeddedPulls restricts who may pull from an Embedded registry, and has accounts that may only pull.
-type EmbeddedPulls struct {
-	// NeedsLogin, if set, reports whether a repository is closed to clients without a login, whatever EmbeddedAuth says.
-	NeedsLogin func(repository string) bool
-	// Accounts has the bcrypt hashes of the valid secrets of each account, by its name.
-	Accounts map[string][][]byte
-	// MayPull reports whether an account may pull from a repository. It is required if there are accounts.
-	MayPull func(account, repository string) bool
-}
+type EmbeddedPulls = registry.EmbeddedPulls
 
 // Embedded is a distribution registry in this process. It has no referrers API, so the fallback tag is used.
 // Several can run in one process, even with the same folder. It removes its own garbage while requests
@@ -106,15 +91,7 @@ type Embedded struct {
 }
 
 // Collection is the result of one garbage collection.
-type Collection struct {
-	// Manifests that were removed, and Links of repositories to blobs.
-	Manifests, Links int
-	// Blobs that no repository had any more, and their total size in Bytes.
-	Blobs int
-	Bytes int64
-	// Took is the duration.
-	Took time.Duration
-}
+type Collection = registry.Collection
 
 // NewEmbedded prepares Dir and binds the address, so that the address is known before Run.
 func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
@@ -126,7 +103,8 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 		HookURL: cfg.HookURL, Notify: cfg.Notify, HookSecret: cfg.HookSecret,
 		Collect: cfg.Collect, Grace: cfg.Grace, Keep: cfg.Keep, Forget: cfg.Forget,
 		KeepPrevious: cfg.KeepPrevious, Private: cfg.Private, WhyMissing: cfg.WhyMissing, Admit: cfg.Admit,
-		LeftOut: cfg.Platforms.leftOut, TLS: cfg.TLS, Logger: cfg.Logger, Env: cfg.Env.OrReal(),
+		TLS: cfg.TLS, Logger: cfg.Logger, Env: cfg.Env.OrReal(),
+		LeftOut: func(index []byte) map[string]bool { return registry.LeftOut(cfg.Platforms, index) },
 	}
 	if cfg.Auth != nil {
 		inner.Auth = (*embedded.Auth)(cfg.Auth)
@@ -160,7 +138,7 @@ func (e *Embedded) Client(cfg Config) (*Client, error) {
 	}
 	_, addr, _ := strings.Cut(cfg.URL, "://")
 	cfg.URL = "http://" + addr // in memory there is no TLS
-	cfg.Transport = redial.New(nil, nil, forBlobs, func(t *http.Transport) {
+	cfg.Transport = redial.New(nil, nil, registry.ForBlobs, func(t *http.Transport) {
 		t.Proxy = nil
 		t.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) { return e.r.Dial(ctx) }
 	})
@@ -183,16 +161,7 @@ func (e *Embedded) Collect(ctx context.Context) (Collection, error) {
 }
 
 // ReclaimOptions describes a collection for a disk that is short of space.
-type ReclaimOptions struct {
-	// Grace replaces a longer EmbeddedConfig.Grace. It should be several seconds at least.
-	Grace time.Duration
-	// PreviousUntil frees the previous images of tags that moved at or before this time, despite EmbeddedConfig.KeepPrevious.
-	PreviousUntil time.Time
-	// Uploading, if set, reports whether the caller will continue an upload.
-	Uploading func(repo, id string) bool
-	// IgnoreKeep ignores EmbeddedConfig.Keep, and the errors of EmbeddedConfig.Forget.
-	IgnoreKeep bool
-}
+type ReclaimOptions = registry.ReclaimOptions
 
 // Reclaim removes the uploads that nobody continues, and collects garbage now, unless EmbeddedConfig.Collect is 0. It spares
 // the unfinished pushes of other clients than those of Embedded.Client.
@@ -201,14 +170,7 @@ func (e *Embedded) Reclaim(ctx context.Context, o ReclaimOptions) error {
 }
 
 // Reclaimable says how many bytes Reclaim could free.
-type Reclaimable struct {
-	// Garbage is the size of the content that only its grace period protects.
-	Garbage int64
-	// Expendable is the size of the content that only expendable tags protect.
-	Expendable int64
-	// Previous is kept by the previous images of tags. The key is the ReclaimOptions.PreviousUntil that frees it.
-	Previous map[time.Time]int64
-}
+type Reclaimable = registry.Reclaimable
 
 // Reclaimable measures what could be removed, and removes nothing. expendable selects the tags that the caller is willing
 // to delete.
@@ -222,7 +184,7 @@ func (e *Embedded) Reclaimable(ctx context.Context, o ReclaimOptions, expendable
 // again. It returns false if there is no such content, or if it is intact. The file is read completely; the
 // registry may serve meanwhile.
 func (e *Embedded) DropDamaged(ctx context.Context, digest string) (bool, error) {
-	if !knownDigest(digest) {
+	if !oci.KnownDigest(digest) {
 		return false, fmt.Errorf("%q is not a digest by SHA-256 or SHA-512: %w", digest, ErrInvalid)
 	}
 	return e.r.DropDamaged(ctx, digest)

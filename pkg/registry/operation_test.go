@@ -17,7 +17,7 @@ import (
 // of the constants.
 func TestOperations_AreClosed(t *testing.T) {
 	t.Parallel()
-	files, err := filepath.Glob("*.go")
+	files, err := filepath.Glob("../../internal/registry/*.go")
 	if err != nil {
 		t.Fatal(err)
 	}

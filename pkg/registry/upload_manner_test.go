@@ -61,7 +61,7 @@ func TestPushBlob_RemembersWay(t *testing.T) {
 			push(1, tc.first)
 			push(2, tc.next)
 			// After some time the default way is tried again.
-			c.AgeManner(2 * time.Hour)
+			registry.AgeManner(c, 2*time.Hour)
 			push(3, tc.first)
 		})
 	}

@@ -37,9 +37,9 @@ func TestMain(m *testing.M) {
 // integration tests are not ranked.
 var rank = map[string]int{
 	"pkg/catalog": 1, "pkg/store": 1, "pkg/identity": 1, "pkg/config": 1, "pkg/tracing": 1, "pkg/trust": 1,
-	"pkg/tree": 2, "pkg/transfer": 2, "pkg/registry": 2, "pkg/reconcile": 2, "pkg/plan": 2,
+	"pkg/tree": 2, "pkg/transfer": 2, "internal/registry": 2, "pkg/reconcile": 2, "pkg/plan": 2,
 	"pkg/access": 2, "pkg/join": 2, "pkg/harbor": 2,
-	"pkg/view":  3,
+	"pkg/view": 3, "pkg/registry": 3,
 	"pkg/web":   4,
 	"pkg/agent": 50,
 	"cmd":       60,
@@ -79,10 +79,10 @@ var onlyIn = []struct {
 	{"github.com/hashicorp/raft-boltdb", []string{"pkg/tree"}, "only the tree has a raft log"},
 	{"go.etcd.io/bbolt", []string{"pkg/store", "pkg/tree", "internal/files/boltfile"},
 		"only the store and the raft log have databases"},
-	{"github.com/google/go-containerregistry", []string{"pkg/registry", "internal/tools/pack", "internal/testing/kube"},
-		"registries are accessed through pkg/registry, and the other two build images"},
+	{"github.com/google/go-containerregistry", []string{"internal/registry", "internal/tools/pack", "internal/testing/kube"},
+		"registries are accessed through internal/registry, and the other two build images"},
 	{"github.com/distribution/distribution", []string{"pkg/registry", "internal/distribution"},
-		"registries are accessed through pkg/registry"},
+		"only pkg/registry runs a registry"},
 	{"github.com/distribution/distribution/v3/registry/handlers", []string{"internal/distribution"},
 		"its types slow the build of each package that sees them"},
 	{"go.opentelemetry.io", []string{"pkg/tracing", "pkg/agent/internal/testing/agenttest"},
@@ -96,6 +96,9 @@ var onlyIn = []struct {
 	{"github.com/spf13", []string{"cmd", "internal/testing/surface", "internal/testing/manual"},
 		"only commands read flags, and tests list them"},
 }
+
+// public lists the code that other modules can call. pkg/registry exports internal/registry.
+var public = []string{"pkg", "internal/registry"}
 
 // pure packages get all inputs as arguments.
 var pure = []string{"pkg/catalog", "pkg/trust", "pkg/reconcile", "pkg/plan", "pkg/access", "internal/rules/condition",
@@ -131,6 +134,8 @@ type pkg struct {
 	Imports, Deps         []string
 	TestGoFiles           []string
 	XTestGoFiles          []string
+	TestImports           []string
+	XTestImports          []string
 }
 
 // rel returns the path within the module, or false for a package of another module.
@@ -162,7 +167,7 @@ func load(t *testing.T) []pkg {
 // goList runs only once, because it takes a second.
 var goList = sync.OnceValues(func() ([]byte, error) {
 	cmd := exec.Command("go", "list", "-e",
-		"-json=ImportPath,Name,Dir,Standard,GoFiles,Imports,Deps,TestGoFiles,XTestGoFiles", "./...")
+		"-json=ImportPath,Name,Dir,Standard,GoFiles,Imports,Deps,TestGoFiles,XTestGoFiles,TestImports,XTestImports", "./...")
 	cmd.Dir, cmd.Stderr = filepath.Join("..", "..", ".."), os.Stderr
 	return cmd.Output()
 })
@@ -250,7 +255,7 @@ func TestImports_RulesBite(t *testing.T) {
 		{"integration", "pkg/agent", true},
 		{"pkg/agent", "pkg/web", true}, {"pkg/web", "pkg/view", true}, {"pkg/view", "pkg/plan", true},
 		{"pkg/web", "pkg/agent", false}, {"pkg/view", "pkg/web", false},
-		{"pkg/catalog", "pkg/tree", false}, {"pkg/tree", "pkg/registry", false},
+		{"pkg/catalog", "pkg/tree", false}, {"pkg/tree", "pkg/registry", false}, {"pkg/tree", "internal/registry", false},
 		{"pkg/store", "pkg/catalog", false}, {"pkg/agent", "cmd/fanoutd", false},
 		{"proto/fanout/tree/v1", "pkg/catalog", false}, {"pkg/store/storetest", "pkg/transfer", false},
 		{"pkg/agent", "integration", false},
@@ -403,7 +408,7 @@ func uses(f *ast.File, imported string, names []string) []*ast.SelectorExpr {
 func TestEnvironment(t *testing.T) {
 	for _, p := range load(t) {
 		rel, ok := p.rel()
-		if !ok || !strings.HasPrefix(rel, "pkg/") {
+		if !ok || !belowAny(rel, public) {
 			continue
 		}
 		for _, file := range p.GoFiles {

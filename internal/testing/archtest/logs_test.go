@@ -28,7 +28,7 @@ func TestLogs(t *testing.T) {
 	used := map[string]bool{}
 	for _, p := range load(t) {
 		rel, ok := p.rel()
-		if !ok || !strings.HasPrefix(rel, "pkg/") && rel != "cmd/fanoutd" {
+		if !ok || !belowAny(rel, public) && rel != "cmd/fanoutd" {
 			continue
 		}
 		for _, file := range p.GoFiles {

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
+	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
 // The registry replaces its files atomically. So a link without a digest, or a manifest that does not match its digest, is

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/registry/oci"
 	"github.com/fanout-io/fanout/internal/transport/redial"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
 )
 
 const (

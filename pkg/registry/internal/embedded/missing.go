@@ -7,7 +7,7 @@ import (
 
 	"github.com/distribution/distribution/v3/registry/api/errcode"
 
-	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
+	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
 // explain wraps a handler. If a client outside this process pulls a missing tag, it adds the reason to the error.

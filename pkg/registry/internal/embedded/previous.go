@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
+	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
 // The directory of a tag has a link for each manifest that the tag has shown. The time of that link is set when the

@@ -12,7 +12,7 @@ import (
 	"github.com/distribution/distribution/v3/registry/storage/driver"
 	middleware "github.com/distribution/distribution/v3/registry/storage/driver/middleware"
 
-	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
+	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
 // Holds are private to clients in this process. Other clients can't use the private repository, and their lists

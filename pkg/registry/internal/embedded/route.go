@@ -4,7 +4,7 @@ import (
 	"net/http"
 	"regexp"
 
-	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
+	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
 // repositoryRoute matches the paths that are about a repository. Only their ends tell them apart, since a repository may

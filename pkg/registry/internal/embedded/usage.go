@@ -19,7 +19,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/names/digests"
-	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
+	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
 const (

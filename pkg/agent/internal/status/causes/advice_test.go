@@ -25,10 +25,10 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/structpb"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/reconcile"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -282,7 +282,7 @@ func TestAdvice(t *testing.T) {
 			seen[e.Operation()] = true
 		}
 	}
-	content, err := os.ReadFile(filepath.Join("..", "..", "..", "..", "registry", "operation.go"))
+	content, err := os.ReadFile(filepath.Join("..", "..", "..", "..", "..", "internal", "registry", "operation.go"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -105,9 +105,9 @@ type selectable struct {
 	Annotations map[string]string
 }
 
-// leftOut returns the digests in an index that are not selected. An attestation is selected with its image.
-// Entries without a platform are selected.
-func (s PlatformSelector) leftOut(index []byte) map[string]bool {
+// LeftOut returns the digests in an index that are not selected. An attestation is selected with its image.
+// Entries without a platform are selected. It is not a method, because a method would be public.
+func LeftOut(s PlatformSelector, index []byte) map[string]bool {
 	var doc struct{ Manifests []selectable }
 	if s.All() || json.Unmarshal(index, &doc) != nil {
 		return nil
@@ -141,7 +141,7 @@ func (s PlatformSelector) leftOut(index []byte) map[string]bool {
 
 // SelectsNone reports whether nothing in an index is selected, because it has none of the platforms.
 func (s PlatformSelector) SelectsNone(index []byte) bool {
-	out := s.leftOut(index)
+	out := LeftOut(s, index)
 	return len(out) > 0 && !slices.ContainsFunc(platformEntries(index),
 		func(e platformEntry) bool { return !out[e.Digest] })
 }
@@ -151,7 +151,7 @@ func (s PlatformSelector) removeUnselected(m Manifest, parsed *Parsed) (left []s
 	if s.All() || len(parsed.Children) == 0 {
 		return nil
 	}
-	out := s.leftOut(m.Content)
+	out := LeftOut(s, m.Content)
 	parsed.Children = slices.DeleteFunc(parsed.Children, func(d *Descriptor) bool {
 		if out[d.GetDigest()] {
 			left = append(left, d.GetDigest())

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
-	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
+	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
 // Resolve returns the descriptor of a tag or digest, without an artifact type. It sends HEAD, and GET if the

@@ -50,11 +50,11 @@ func newTransport(cfg Config) (http.RoundTripper, error) {
 		}
 		conf.RootCAs = pool
 	}
-	return redial.New(cfg.Env, conf, forBlobs), nil
+	return redial.New(cfg.Env, conf, ForBlobs), nil
 }
 
-// forBlobs sets up connections for many requests at once.
-func forBlobs(t *http.Transport) {
+// ForBlobs sets up connections for many requests at once.
+func ForBlobs(t *http.Transport) {
 	// A fill has hundreds of small requests at once. Their connections must be kept, or most requests open one. Large
 	// buffers would not help: a body bypasses them.
 	t.MaxIdleConns, t.MaxIdleConnsPerHost = 512, 512

@@ -58,6 +58,13 @@ func (m *manners) recall(now time.Time) manner {
 	return m.last
 }
 
+// AgeManner makes the manner that a client remembers older. Only tests call it.
+func AgeManner(c *Client, d time.Duration) {
+	c.manners.mu.Lock()
+	defer c.manners.mu.Unlock()
+	c.manners.since = c.manners.since.Add(-d)
+}
+
 // keep records how a blob was uploaded. The usual manner proves nothing, since a small blob is sent in the
 // same way in all of them.
 func (m *manners) keep(now time.Time, worked manner) {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unique"
 
-	"github.com/fanout-io/fanout/pkg/registry/internal/oci"
+	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
 // Media types of manifests.
