@@ -84,6 +84,8 @@ type Event struct {
 	Error         string     `json:"error,omitempty"` // the full error, if the message summarizes one
 	// Problem is set if the event is the start or the end of one.
 	Problem *Episode `json:"problem,omitempty"`
+	// Sentences has Message for translations.
+	Sentences Sentences `json:"sentences,omitzero"`
 }
 
 // Members is the document of `member list`.
@@ -245,6 +247,7 @@ func EventOf(r *adminv1.EventsResponse) Event {
 		SchemaVersion: SchemaVersion, Time: moment(r.GetTime()), Type: r.GetType(), Reason: r.GetReason(),
 		Site: r.GetSite(), Ref: r.GetRef(),
 		Message: r.GetMessage(), Count: r.GetCount(), First: moment(r.GetFirst()), Error: r.GetError(),
+		Sentences: Sentences{Message: sentenceOf(r.GetMessage(), r.GetMessageSentence())},
 	}
 }
 

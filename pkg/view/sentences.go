@@ -14,6 +14,7 @@ type Sentences struct {
 	Summary *Sentence `json:"summary,omitempty"`
 	Mend    *Sentence `json:"mend,omitempty"`
 	Fix     *Sentence `json:"fix,omitempty"`
+	Message *Sentence `json:"message,omitempty"`
 }
 
 // Sentence is one of Sentences.

@@ -6,7 +6,7 @@ import { ask } from "./live.js";
 import { groupsOf } from "./fabric.js";
 import { bytes, count, short, stamp, timeOfDay } from "./format.js";
 import { reasonName } from "./reasons.js";
-import { original, said } from "./sentences.js";
+import { original, said, textOf } from "./sentences.js";
 import { t } from "./words.js";
 import { command, image, link, loading, refLink, section, table, versionWord } from "./parts.js";
 
@@ -100,12 +100,12 @@ export function eventsPage(live, me) {
       const parts = live.get("events"), error = live.error("events"), words = search.value.trim().toLowerCase();
       if (error) return swap(out, h("p", { class: "callout" }, said(error.message)));
       if (!parts) return swap(out, loading());
-      const list = [...parts.values()].filter((e) => (!warn.checked || e.type === "Warning") && (!words || [e.reason, reasonName(e.reason), e.ref, e.message, said(e.message)].join(" ").toLowerCase().includes(words)))
+      const list = [...parts.values()].filter((e) => (!warn.checked || e.type === "Warning") && (!words || [e.reason, reasonName(e.reason), e.ref, e.message, textOf(e, "message")].join(" ").toLowerCase().includes(words)))
         .sort((a, b) => (a.time < b.time ? 1 : a.time > b.time ? -1 : 0));
       if (list.length === 0) return swap(out, h("p", { class: "calm-note" }, parts.size === 0 ? t("events.none") : t("events.nomatch")));
       swap(out, table([t("time"), t("reason"), t("ref"), t("message")], list.map((e) => [
         h("time", { datetime: e.time, title: stamp(e.time) }, timeOfDay(e.time)), h("span", { class: "state " + (e.type === "Warning" ? "bad" : "calm") }, glyph(e.type === "Warning" ? "failed" : "witness"), h("span", { title: e.reason }, reasonName(e.reason))),
-        e.ref ? refLink(e.ref) : "–", [h("span", { title: original(e.message) }, said(e.message)), e.count > 1 ? h("span", { class: "quiet" }, " ", t("events.count", e.count, timeOfDay(e.first))) : null]]), "events"));
+        e.ref ? refLink(e.ref) : "–", [h("span", { title: original(e.message) }, textOf(e, "message")), e.count > 1 ? h("span", { class: "quiet" }, " ", t("events.count", e.count, timeOfDay(e.first))) : null]]), "events"));
     },
   };
   search.addEventListener("input", () => page.update());

@@ -485,6 +485,9 @@ export function answerOf(doc) {
   return text.slice(0, -1).split(/\. (?=But |Of what |Nothing )/).map((x) => said(x, instead)).join("。") + "。";
 }
 
+// textOf returns one text of a document, such as the message of an event or of an error.
+export const textOf = (x, key) => byID(x.sentences?.[key]) ?? said(x[key]);
+
 // reasonOf says what is wrong with a group, a site, a ref or a problem.
 export function reasonOf(x) {
   const key = x.summary ? "summary" : "reason";

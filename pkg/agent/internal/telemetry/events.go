@@ -10,6 +10,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/text/wording"
 )
 
@@ -48,12 +49,17 @@ func (e *Events) ReportError(reason, ref, prefix string, err error) {
 
 // Add adds an event. full is the whole text of an error that the message summarizes.
 func (e *Events) Add(kind, reason, ref, message, full string) {
+	e.AddSentence(kind, reason, ref, sentence.Quote(message), full)
+}
+
+// AddSentence is Add for a message with an ID. New messages need one, so that the web page can translate them.
+func (e *Events) AddSentence(kind, reason, ref string, message *sentence.Sentence, full string) {
 	e.add(kind, reason, []string{ref}, message, full)
 }
 
 // AddForAll adds one event about several refs.
 func (e *Events) AddForAll(kind, reason string, refs []string, message string) {
-	e.add(kind, reason, refs, message, "")
+	e.add(kind, reason, refs, sentence.Quote(message), "")
 }
 
 // Concerns reports whether an event is about a ref.
@@ -61,7 +67,7 @@ func Concerns(ev *adminv1.EventsResponse, ref string) bool {
 	return ev.GetRef() == ref || slices.Contains(ev.GetRefs(), ref)
 }
 
-func (e *Events) add(kind, reason string, refs []string, message, full string) {
+func (e *Events) add(kind, reason string, refs []string, message *sentence.Sentence, full string) {
 	ref := ""
 	if len(refs) > 0 {
 		ref = refs[0]
@@ -70,15 +76,16 @@ func (e *Events) add(kind, reason string, refs []string, message, full string) {
 	defer e.mu.Unlock()
 	now := timestamppb.New(e.env.Now())
 	ev := &adminv1.EventsResponse{
-		Time: now, First: now, Type: kind, Reason: reason, Site: e.site, Ref: ref, Message: message, Error: full, Count: 1,
+		Time: now, First: now, Type: kind, Reason: reason, Site: e.site, Ref: ref, Error: full, Count: 1,
 		Run: e.run, Number: e.first + uint64(len(e.list)) + 1,
 	}
+	ev.Message, ev.MessageSentence = sentence.Fields(message)
 	if len(refs) > 1 {
 		ev.Refs = refs
 	}
 	for i := len(e.list) - 1; i >= max(0, len(e.list)-32); i-- {
 		old := e.list[i]
-		if old.GetType() == kind && old.GetReason() == reason && old.GetRef() == ref && old.GetMessage() == message {
+		if old.GetType() == kind && old.GetReason() == reason && old.GetRef() == ref && old.GetMessage() == ev.GetMessage() {
 			ev.First, ev.Count = old.GetFirst(), old.GetCount()+1
 			// Clients that have read the old event get the new one with its count.
 			e.list[i] = nil

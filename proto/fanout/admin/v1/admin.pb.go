@@ -4420,9 +4420,11 @@ type EventsResponse struct {
 	// error is the full error, if message has only a summary.
 	Error string `protobuf:"bytes,11,opt,name=error,proto3" json:"error,omitempty"`
 	// refs are all refs that the event is about, if they are several.
-	Refs          []string `protobuf:"bytes,12,rep,name=refs,proto3" json:"refs,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Refs []string `protobuf:"bytes,12,rep,name=refs,proto3" json:"refs,omitempty"`
+	// message_sentence is message for translations.
+	MessageSentence *v1.Sentence `protobuf:"bytes,13,opt,name=message_sentence,json=messageSentence,proto3" json:"message_sentence,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *EventsResponse) Reset() {
@@ -4535,6 +4537,13 @@ func (x *EventsResponse) GetError() string {
 func (x *EventsResponse) GetRefs() []string {
 	if x != nil {
 		return x.Refs
+	}
+	return nil
+}
+
+func (x *EventsResponse) GetMessageSentence() *v1.Sentence {
+	if x != nil {
+		return x.MessageSentence
 	}
 	return nil
 }
@@ -14433,7 +14442,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\rEventsRequest\x12\x16\n" +
 	"\x06follow\x18\x01 \x01(\bR\x06follow\x12\x0e\n" +
 	"\x02of\x18\x02 \x01(\tR\x02of\x12\x12\n" +
-	"\x04here\x18\x03 \x01(\bR\x04here\"\xc8\x02\n" +
+	"\x04here\x18\x03 \x01(\bR\x04here\"\x8d\x03\n" +
 	"\x0eEventsResponse\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x16\n" +
@@ -14447,7 +14456,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x06number\x18\n" +
 	" \x01(\x04R\x06number\x12\x14\n" +
 	"\x05error\x18\v \x01(\tR\x05error\x12\x12\n" +
-	"\x04refs\x18\f \x03(\tR\x04refs\"\x82\x01\n" +
+	"\x04refs\x18\f \x03(\tR\x04refs\x12C\n" +
+	"\x10message_sentence\x18\r \x01(\v2\x18.fanout.tree.v1.SentenceR\x0fmessageSentence\"\x82\x01\n" +
 	"\x0fEpisodesRequest\x12\x0e\n" +
 	"\x02of\x18\x01 \x01(\tR\x02of\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
@@ -15514,256 +15524,257 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	180, // 88: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
 	180, // 89: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
 	180, // 90: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	180, // 91: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	178, // 92: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	198, // 93: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	180, // 94: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	180, // 95: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	180, // 96: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	170, // 97: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	41,  // 98: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	180, // 99: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	180, // 100: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	180, // 101: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	180, // 102: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	180, // 103: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	47,  // 104: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	101, // 105: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	54,  // 106: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	55,  // 107: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	55,  // 108: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	180, // 109: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	55,  // 110: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	180, // 111: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	61,  // 112: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	60,  // 113: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	180, // 114: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	41,  // 115: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	41,  // 116: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	196, // 117: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	192, // 118: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	192, // 119: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	199, // 120: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	192, // 121: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	84,  // 122: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	85,  // 123: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	86,  // 124: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	87,  // 125: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	95,  // 126: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	171, // 127: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	94,  // 128: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	89,  // 129: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	200, // 130: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	194, // 131: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	102, // 132: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	100, // 133: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	101, // 134: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	98,  // 135: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	180, // 136: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	99,  // 137: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	172, // 138: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	180, // 139: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	95,  // 140: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	106, // 141: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	95,  // 142: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	194, // 143: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	180, // 144: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	111, // 145: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	173, // 146: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	110, // 147: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	174, // 148: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	175, // 149: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
-	19,  // 150: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	194, // 151: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	195, // 152: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	195, // 153: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	195, // 154: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	201, // 155: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	201, // 156: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	202, // 157: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	202, // 158: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	202, // 159: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	180, // 160: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	180, // 161: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	180, // 162: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	203, // 163: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	184, // 164: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	176, // 165: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	184, // 166: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	204, // 167: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
-	204, // 168: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
-	178, // 169: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	178, // 170: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	205, // 171: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	205, // 172: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	206, // 173: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	206, // 174: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	195, // 175: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	148, // 176: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	207, // 177: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	202, // 178: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	150, // 179: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	153, // 180: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	159, // 181: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	116, // 182: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	120, // 183: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	125, // 184: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	156, // 185: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	153, // 186: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	208, // 187: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	208, // 188: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	206, // 189: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	206, // 190: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	209, // 191: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	209, // 192: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	180, // 193: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	165, // 194: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	30,  // 195: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	166, // 196: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	166, // 197: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	167, // 198: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	168, // 199: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	180, // 200: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	209, // 201: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	210, // 202: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	180, // 203: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	180, // 204: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	180, // 205: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	99,  // 206: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	180, // 207: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	8,   // 208: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 209: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	17,  // 210: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	20,  // 211: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	23,  // 212: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	27,  // 213: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	163, // 214: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	145, // 215: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	154, // 216: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	156, // 217: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	147, // 218: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	151, // 219: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	159, // 220: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	161, // 221: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	31,  // 222: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	33,  // 223: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	35,  // 224: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	37,  // 225: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	39,  // 226: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	42,  // 227: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	46,  // 228: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	48,  // 229: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	50,  // 230: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	52,  // 231: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	56,  // 232: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	58,  // 233: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	62,  // 234: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	64,  // 235: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	66,  // 236: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	68,  // 237: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	72,  // 238: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	70,  // 239: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	74,  // 240: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	76,  // 241: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	78,  // 242: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	44,  // 243: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	96,  // 244: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	108, // 245: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	112, // 246: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	114, // 247: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	116, // 248: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	118, // 249: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	120, // 250: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	122, // 251: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	125, // 252: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	127, // 253: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	131, // 254: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	132, // 255: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	134, // 256: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	137, // 257: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	139, // 258: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	141, // 259: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	143, // 260: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	129, // 261: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	80,  // 262: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	82,  // 263: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	88,  // 264: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	90,  // 265: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	92,  // 266: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	105, // 267: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	103, // 268: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 269: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 270: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 271: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	10,  // 272: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 273: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	18,  // 274: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	21,  // 275: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	24,  // 276: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	28,  // 277: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	164, // 278: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	146, // 279: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	155, // 280: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	157, // 281: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	149, // 282: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	152, // 283: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	160, // 284: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	162, // 285: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	32,  // 286: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	34,  // 287: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	36,  // 288: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	38,  // 289: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	40,  // 290: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	43,  // 291: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	47,  // 292: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	49,  // 293: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	51,  // 294: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	53,  // 295: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	57,  // 296: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	59,  // 297: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	63,  // 298: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	65,  // 299: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	67,  // 300: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	69,  // 301: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	73,  // 302: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	71,  // 303: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	75,  // 304: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	77,  // 305: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	79,  // 306: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	45,  // 307: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	97,  // 308: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	109, // 309: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	113, // 310: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	115, // 311: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	117, // 312: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	119, // 313: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	121, // 314: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	123, // 315: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	126, // 316: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	128, // 317: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	136, // 318: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	133, // 319: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	135, // 320: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	138, // 321: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	140, // 322: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	142, // 323: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	144, // 324: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	130, // 325: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	81,  // 326: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	83,  // 327: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	89,  // 328: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	91,  // 329: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	93,  // 330: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	107, // 331: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	104, // 332: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 333: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 334: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 335: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	272, // [272:336] is the sub-list for method output_type
-	208, // [208:272] is the sub-list for method input_type
-	208, // [208:208] is the sub-list for extension type_name
-	208, // [208:208] is the sub-list for extension extendee
-	0,   // [0:208] is the sub-list for field type_name
+	189, // 91: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
+	180, // 92: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	178, // 93: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	198, // 94: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	180, // 95: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	180, // 96: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	180, // 97: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	170, // 98: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	41,  // 99: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	180, // 100: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	180, // 101: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	180, // 102: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	180, // 103: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	180, // 104: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	47,  // 105: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	101, // 106: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	54,  // 107: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	55,  // 108: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	55,  // 109: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	180, // 110: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	55,  // 111: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	180, // 112: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	61,  // 113: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	60,  // 114: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	180, // 115: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	41,  // 116: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	41,  // 117: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	196, // 118: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	192, // 119: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	192, // 120: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	199, // 121: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	192, // 122: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	84,  // 123: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	85,  // 124: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	86,  // 125: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	87,  // 126: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	95,  // 127: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	171, // 128: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	94,  // 129: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	89,  // 130: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
+	200, // 131: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	194, // 132: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	102, // 133: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	100, // 134: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	101, // 135: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	98,  // 136: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	180, // 137: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	99,  // 138: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	172, // 139: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	180, // 140: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	95,  // 141: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	106, // 142: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	95,  // 143: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	194, // 144: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	180, // 145: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	111, // 146: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	173, // 147: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	110, // 148: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	174, // 149: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	175, // 150: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	19,  // 151: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	194, // 152: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	195, // 153: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	195, // 154: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	195, // 155: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	201, // 156: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	201, // 157: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	202, // 158: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	202, // 159: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	202, // 160: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	180, // 161: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	180, // 162: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	180, // 163: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	203, // 164: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	184, // 165: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	176, // 166: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	184, // 167: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	204, // 168: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
+	204, // 169: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
+	178, // 170: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	178, // 171: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	205, // 172: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	205, // 173: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	206, // 174: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	206, // 175: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	195, // 176: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	148, // 177: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	207, // 178: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	202, // 179: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	150, // 180: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	153, // 181: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	159, // 182: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	116, // 183: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	120, // 184: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	125, // 185: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	156, // 186: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	153, // 187: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	208, // 188: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	208, // 189: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	206, // 190: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	206, // 191: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	209, // 192: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	209, // 193: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	180, // 194: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	165, // 195: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	30,  // 196: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	166, // 197: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	166, // 198: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	167, // 199: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	168, // 200: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	180, // 201: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	209, // 202: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	210, // 203: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	180, // 204: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	180, // 205: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	180, // 206: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	99,  // 207: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	180, // 208: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	8,   // 209: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 210: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	17,  // 211: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	20,  // 212: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	23,  // 213: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	27,  // 214: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	163, // 215: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	145, // 216: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	154, // 217: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	156, // 218: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	147, // 219: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	151, // 220: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	159, // 221: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	161, // 222: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	31,  // 223: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	33,  // 224: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	35,  // 225: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	37,  // 226: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	39,  // 227: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	42,  // 228: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	46,  // 229: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	48,  // 230: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	50,  // 231: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	52,  // 232: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	56,  // 233: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	58,  // 234: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	62,  // 235: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	64,  // 236: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	66,  // 237: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	68,  // 238: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	72,  // 239: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	70,  // 240: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	74,  // 241: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	76,  // 242: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	78,  // 243: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	44,  // 244: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	96,  // 245: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	108, // 246: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	112, // 247: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	114, // 248: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	116, // 249: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	118, // 250: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	120, // 251: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	122, // 252: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	125, // 253: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	127, // 254: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	131, // 255: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	132, // 256: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	134, // 257: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	137, // 258: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	139, // 259: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	141, // 260: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	143, // 261: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	129, // 262: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	80,  // 263: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	82,  // 264: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	88,  // 265: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	90,  // 266: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	92,  // 267: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	105, // 268: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	103, // 269: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 270: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 271: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 272: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	10,  // 273: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 274: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	18,  // 275: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	21,  // 276: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	24,  // 277: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	28,  // 278: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	164, // 279: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	146, // 280: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	155, // 281: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	157, // 282: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	149, // 283: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	152, // 284: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	160, // 285: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	162, // 286: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	32,  // 287: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	34,  // 288: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	36,  // 289: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	38,  // 290: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	40,  // 291: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	43,  // 292: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	47,  // 293: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	49,  // 294: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	51,  // 295: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	53,  // 296: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	57,  // 297: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	59,  // 298: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	63,  // 299: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	65,  // 300: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	67,  // 301: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	69,  // 302: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	73,  // 303: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	71,  // 304: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	75,  // 305: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	77,  // 306: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	79,  // 307: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	45,  // 308: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	97,  // 309: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	109, // 310: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	113, // 311: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	115, // 312: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	117, // 313: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	119, // 314: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	121, // 315: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	123, // 316: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	126, // 317: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	128, // 318: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	136, // 319: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	133, // 320: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	135, // 321: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	138, // 322: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	140, // 323: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	142, // 324: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	144, // 325: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	130, // 326: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	81,  // 327: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	83,  // 328: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	89,  // 329: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	91,  // 330: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	93,  // 331: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	107, // 332: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	104, // 333: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 334: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 335: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 336: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	273, // [273:337] is the sub-list for method output_type
+	209, // [209:273] is the sub-list for method input_type
+	209, // [209:209] is the sub-list for extension type_name
+	209, // [209:209] is the sub-list for extension extendee
+	0,   // [0:209] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
