@@ -74,8 +74,8 @@ type Denied struct {
 	Repository string
 	// Open: no table applies, and then people who log in with OpenID Connect only view.
 	Open bool
-	// only is the one person who may administer while the table has grants and no bindings; otherwise it is empty.
-	only string
+	// OnlyAdmin is the one person who may administer while the table has grants and no bindings; otherwise it is empty.
+	OnlyAdmin string
 }
 
 // Error names the person, the action and the missing role.
@@ -84,9 +84,9 @@ func (d *Denied) Error() string {
 		return fmt.Sprintf("%s is not allowed to %s: until roles apply, people who log in with OIDC can only view; an "+
 			"administrator gives roles with 'fanoutctl apply -f FILE'", d.Person, d.Action.Verb)
 	}
-	if d.only != "" {
+	if d.OnlyAdmin != "" {
 		return fmt.Sprintf("%s is not allowed to administer: the access table has grants but no bindings, so only %s and "+
-			"users of an agent's own machine may; one of them gives roles with 'fanoutctl apply -f FILE'", d.Person, d.only)
+			"users of an agent's own machine may; one of them gives roles with 'fanoutctl apply -f FILE'", d.Person, d.OnlyAdmin)
 	}
 	what, where := string(d.Action.Verb), "in group "+d.Action.Group
 	if d.Action.Verb == Publish || d.Action.Verb == Approve {
@@ -110,7 +110,7 @@ func Check(t *catalogv1.Access, p Person, a Action) error {
 	// A table with only grants may have replaced the roles by mistake. The rules stay with the person who changed it.
 	if by := t.GetChangedBy(); Open(t) && len(t.GetGrants()) > 0 && a.Verb == Administer && by != "" && p.Name != by &&
 		p.Name != Local {
-		return &Denied{Person: p.Name, Action: a, Role: catalog.RoleAdmin, only: by}
+		return &Denied{Person: p.Name, Action: a, Role: catalog.RoleAdmin, OnlyAdmin: by}
 	}
 	if Open(t) || p.Name == Local {
 		return nil

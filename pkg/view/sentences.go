@@ -46,6 +46,9 @@ func (s *Sentence) Message(text string) *treev1.Sentence {
 	return m
 }
 
+// SentenceOf is the reverse of Sentence.Message. It returns nil if s has no ID, or another text.
+func SentenceOf(text string, s *treev1.Sentence) *Sentence { return sentenceOf(text, s) }
+
 // sentenceOf converts the candidate that has the text. It returns nil if there is none with an ID.
 func sentenceOf(text string, candidates ...*treev1.Sentence) *Sentence {
 	if s := sentence.Of(text, candidates...); sentence.Translatable(s) {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/internal/names/pasted"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -26,6 +27,8 @@ type Trouble struct {
 	Code string `json:"code"`
 	// Message describes the error.
 	Message string `json:"message"`
+	// Sentences has Message for translations.
+	Sentences view.Sentences `json:"sentences,omitzero"`
 }
 
 func errorDocument(err error) Trouble {
@@ -33,7 +36,13 @@ func errorDocument(err error) Trouble {
 	if !ok && errors.Is(err, context.DeadlineExceeded) {
 		st = status.FromContextError(err)
 	}
-	return Trouble{Code: st.Code().String(), Message: view.Clean(st.Message())}
+	doc := Trouble{Code: st.Code().String(), Message: view.Clean(st.Message())}
+	for _, detail := range st.Details() {
+		if s, ok := detail.(*sentence.Sentence); ok {
+			doc.Sentences.Message = view.SentenceOf(doc.Message, s)
+		}
+	}
+	return doc
 }
 
 func httpStatus(c codes.Code) int {

@@ -110,9 +110,11 @@ func TestSentences(t *testing.T) {
 	if len(found) < 100 {
 		t.Errorf("only %d sentences are found", len(found))
 	}
+	withID := map[string]string{} // errors of package access
+	sentences(t, "../agent/internal/api/guard/denied.go", nil, map[string]int{"New": 1}, withID)
 	for _, text := range slices.Sorted(maps.Keys(found)) {
-		if !translated(known, text) {
-			t.Errorf("no file in assets has a Chinese text for %q of %s", text, found[text])
+		if withID[text] == "" && !translated(known, text) {
+			t.Errorf("%q of %s has no Chinese text: give it an ID, as CONTRIBUTING.md describes", text, found[text])
 		}
 	}
 }

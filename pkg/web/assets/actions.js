@@ -4,7 +4,7 @@
 import { h, swap } from "./dom.js";
 import { ask, change } from "./live.js";
 import { command } from "./parts.js";
-import { said } from "./sentences.js";
+import { said, textOf } from "./sentences.js";
 import { t, stateName } from "./words.js";
 
 /**
@@ -103,7 +103,7 @@ function confirm(key, question) {
       inputs.remove();
       cancel.focus();
     } catch (err) {
-      swap(status, h("span", { class: "bad" }, t("act.failed", t("act." + verb), said(/** @type {Error} */ (err).message))));
+      swap(status, h("span", { class: "bad" }, t("act.failed", t("act." + verb), textOf(err, "message"))));
       sure.disabled = false;
       asking = { key, dialog };
     }

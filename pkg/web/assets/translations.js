@@ -106,6 +106,8 @@ export const translations = {
   "delta-base": ["正在等待用于生成增量的基础层", "waiting for a base for a delta"],
   "delta-make": ["正在生成增量", "a delta is being made"],
   "delta-rebuild": ["正在根据增量重建", "it is being rebuilt from a delta"],
+  "denied-without-bindings": ["{0} 无权管理：权限表只有 grants 而没有 bindings，因此只有 {1} 和 Agent 所在机器的用户可以管理；请其中一人用 fanoutctl apply -f FILE 授予角色"],
+  "denied-without-roles": ["{0} 无权执行 {1}：在设置角色之前，通过 OIDC 登录的人只能查看；管理员用 fanoutctl apply -f FILE 授予角色"],
   "detached": ["{0} 自 {1} 起与上级断开", "%s is attached to no parent since %s"],
   "fix-detached": ["启动 {0} 的 Agent，或排查从 {1} 到它们的网络", "start the agents of %s, or fix the network from %s to them"],
   "details": ["{0}（{1}）"],

@@ -114,13 +114,6 @@ func AllowApproval(ctx context.Context, r *catalogv1.Rollout) error {
 	return denied(access.MayApprove(c.guard.Tables.Access(), c.Person, r.GetActor()))
 }
 
-func denied(err error) error {
-	if err == nil {
-		return nil
-	}
-	return status.Error(codes.PermissionDenied, err.Error())
-}
-
 // Options returns the options of a gRPC server whose calls are checked.
 func (g *Guard) Options() []grpc.ServerOption {
 	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(g.unary), grpc.ChainStreamInterceptor(g.stream)}
