@@ -47,6 +47,8 @@ type RolloutSummary struct {
 	Awaited []string `json:"awaited,omitempty"`
 	// LeftBehind has the groups that a rollback no longer waits for, and that may still have the release.
 	LeftBehind []string `json:"leftBehind,omitempty"`
+	// Sentences has Reason for translations.
+	Sentences Sentences `json:"sentences,omitzero"`
 }
 
 // RolloutRef is a ref that the rollout updates.
@@ -120,6 +122,8 @@ type RolloutWave struct {
 	WindowNext *time.Time `json:"windowNext,omitempty"`
 	// Exceptions are what a person decided to ignore.
 	Exceptions []RolloutDecision `json:"exceptions,omitempty"`
+	// Sentences has Reason for translations.
+	Sentences Sentences `json:"sentences,omitzero"`
 
 	current bool
 	// WindowZone is the time zone of Window.
@@ -138,6 +142,8 @@ type RolloutGroup struct {
 	Attempts uint32     `json:"attempts"`
 	// WaitedSeconds is the time that counts for the deadline. It is updated only from time to time.
 	WaitedSeconds float64 `json:"waitedSeconds,omitempty"`
+	// Sentences has Reason for translations.
+	Sentences Sentences `json:"sentences,omitzero"`
 
 	frozen bool // a freeze keeps the rollout from changing the group
 }
@@ -186,6 +192,8 @@ type RolloutStep struct {
 	At    *time.Time `json:"at"`
 	Actor string     `json:"actor"`
 	Text  string     `json:"text"`
+	// Sentences has Text for translations.
+	Sentences Sentences `json:"sentences,omitzero"`
 }
 
 // RolloutsOf converts a response.
@@ -290,6 +298,7 @@ func RolloutOf(r *catalogv1.Rollout, sites []*adminv1.RolloutSite, asOf *time.Ti
 	for _, s := range r.GetSteps() {
 		doc.Steps = append(doc.Steps, RolloutStep{At: moment(s.GetAt()), Actor: s.GetActor(), Text: s.GetText()})
 	}
+	doc.addSentences(sites)
 	return doc
 }
 

@@ -1,6 +1,7 @@
 package view
 
 import (
+	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -15,6 +16,7 @@ type Sentences struct {
 	Mend    *Sentence `json:"mend,omitempty"`
 	Fix     *Sentence `json:"fix,omitempty"`
 	Message *Sentence `json:"message,omitempty"`
+	Text    *Sentence `json:"text,omitempty"`
 }
 
 // Sentence is one of Sentences.
@@ -101,4 +103,26 @@ func groupSentences(g *adminv1.TreeGroup) Sentences {
 		}
 	}
 	return Sentences{Reason: sentenceOf(g.GetReason(), candidates...)}
+}
+
+// addSentences gives IDs to the stored texts of a rollout.
+func (r *Rollout) addSentences(sites []*adminv1.RolloutSite) {
+	var masters []string
+	for _, s := range sites {
+		if parentPath(s.GetGroup()) == "" {
+			masters = append(masters, s.GetSite())
+		}
+	}
+	possible := reasons.Possible(masters)
+	convert := func(text string) *Sentence { return sentenceOf(text, sentence.Stored(text, possible)) }
+	r.Sentences.Reason = convert(r.Reason)
+	for i, w := range r.Waves {
+		r.Waves[i].Sentences.Reason = convert(w.Reason)
+		for j, g := range w.Groups {
+			w.Groups[j].Sentences.Reason = convert(g.Reason)
+		}
+	}
+	for i, s := range r.Steps {
+		r.Steps[i].Sentences.Text = convert(s.Text)
+	}
 }

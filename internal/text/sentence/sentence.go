@@ -75,6 +75,17 @@ func Of(text string, candidates ...*Sentence) *Sentence {
 	return Quote(text)
 }
 
+// Stored returns the sentence of a stored text that may include one of the candidates, or else a quote. The page
+// translates that part by its ID, and the words around it like a quote.
+func Stored(text string, candidates []*Sentence) *Sentence {
+	for _, part := range candidates {
+		if strings.Contains(text, part.GetText()) {
+			return &Sentence{Id: "stored", Text: text, Args: []*Sentence{Value(text), Value(part.GetText()), part}}
+		}
+	}
+	return Quote(text)
+}
+
 // State returns the name of a state or a phase.
 func State(word string) *Sentence { return New("state", "%s", word) }
 

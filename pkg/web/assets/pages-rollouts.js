@@ -8,7 +8,7 @@ import { finder } from "./finder.js";
 import { clock, fullName, moment, nameOf, short, span, stamp, timeOfDay } from "./format.js";
 import { groupsOf } from "./fabric.js";
 import { regionalCard, regionalOf } from "./regional.js";
-import { said } from "./sentences.js";
+import { said, textOf } from "./sentences.js";
 import { t, stateName } from "./words.js";
 import { over, retry, rolloutName, rolloutsOf, skip, sourceTag, steer, verbOf } from "./steering.js";
 import { command, facts, groupLink, image, loading, refLink, section, siteLink, table, withCommands } from "./parts.js";
@@ -41,7 +41,7 @@ export const rolloutCard = (r) => h("li", { class: "item" },
   h("div", { class: "item-head" }, h("span", {}, h("a", { href: "#/rollout/" + encodeURI(r.id), class: "item-name" }, rolloutName(r)), " ", h("code", { class: "quiet" }, r.id)), stateWord(r.phase, stateName(r.phase))),
   h("div", { class: "waveline", "aria-hidden": "true" }, Array.from({ length: r.waveCount }, (_, i) => h("span", { class: "dot " + (i + 1 < r.waveNumber ? "past" : i + 1 === r.waveNumber && !over.has(r.phase) ? "now " + kindOf(r.phase) : i + 1 === r.waveNumber ? kindOf(r.phase) : "next") }))),
   h("p", { class: "quiet" }, [r.waveNumber > r.waveCount ? t("rollouts.over", r.waveCount) : t("rollouts.wave", r.waveNumber, r.waveCount) + (r.wave ? " (" + r.wave + ")" : ""), t("rollouts.plan", r.plan || "–"), t("rollouts.by", r.actor), timeOfDay(r.started), r.refs.length === 1 && short(r.refs[0].digest)].filter(Boolean).join(" · ")),
-  r.reason ? h("p", {}, said(r.reason)) : null);
+  r.reason ? h("p", {}, textOf(r, "reason")) : null);
 
 export function rolloutPage(live, id) {
   const el = h("div", { class: "page" }), feed = "rollout:" + id, head = h("div"), rest = h("div");
@@ -57,14 +57,14 @@ export function rolloutPage(live, id) {
       const waves = pick("w/").map((w, i) => ({ ...w, heardAt: w.heardAt, groups: pick(`g/${String(i).padStart(3, "0")}/`) }));
       swap(head, header(r), steering(r));
       swap(rest, section(t("rollout.waves"), timeline(r, waves, live)),
-        section(t("rollout.receipt"), receipt(r, pick("s/"))), section(t("rollout.history"), h("ol", { class: "steps" }, pick("t/").reverse().map((x) => h("li", {}, h("time", {}, timeOfDay(x.at)), h("span", {}, said(x.text)), h("span", { class: "quiet" }, x.actor))))));
+        section(t("rollout.receipt"), receipt(r, pick("s/"))), section(t("rollout.history"), h("ol", { class: "steps" }, pick("t/").reverse().map((x) => h("li", {}, h("time", {}, timeOfDay(x.at)), h("span", {}, textOf(x, "text")), h("span", { class: "quiet" }, x.actor))))));
     },
   };
 }
 
 const header = (r) => [
   h("div", { class: "headline" }, h("h1", {}, t("rollout.title", r.id)), stateWord(r.phase, stateName(r.phase))),
-  r.reason && !verbOf[r.phase] ? h("p", { class: "reason" }, said(r.reason)) : null,
+  r.reason && !verbOf[r.phase] ? h("p", { class: "reason" }, textOf(r, "reason")) : null,
   facts([[t("rollout.release"), r.release ? [h("strong", {}, rolloutName(r)), r.release.notes ? h("div", { class: "notes" }, r.release.notes) : null] : null], [t("rollout.moves"), r.refs.map((x) => h("div", {}, refLink(x.ref), " → ", image(x.digest, sourceTag(x)), x.source !== x.ref ? h("span", { class: "quiet" }, " ", t("rollout.from", x.source)) : null))],
     [t("rollouts.started"), stamp(r.started)], [t("rollouts.ended"), r.ended ? stamp(r.ended) : null], [t("rollout.plan"), r.plan || "–"], [t("images.by"), r.actor], [t("rollout.nowave"), r.withoutWave?.map((g) => h("div", {}, groupLink(g)))]]),
   r.settled ? h("p", { class: "quiet" }, t("rollout.settled")) : null, r.supersededBy ? h("p", { class: "quiet" }, t("rollout.superseded", r.supersededBy)) : null,
@@ -73,7 +73,7 @@ const header = (r) => [
 // steering shows whom the rollout waits for, and the buttons. Readers who lack the one that continues it get the command.
 function steering(r) {
   const verb = verbOf[r.phase], buttons = ["approve", "reject", "pause", "resume", "abort", "rollback"].map((v) => steer(v, r));
-  return h("div", { class: verb ? "steering callout" : "steering" }, verb ? h("p", {}, h("b", {}, t(verb === "approve" ? "rollout.needs.approve" : "rollout.needs.resume")), " ", said(r.reason)) : null,
+  return h("div", { class: verb ? "steering callout" : "steering" }, verb ? h("p", {}, h("b", {}, t(verb === "approve" ? "rollout.needs.approve" : "rollout.needs.resume")), " ", textOf(r, "reason")) : null,
     h("p", { class: "buttons" }, buttons, verb && !steer(verb, r) ? command(`fanoutctl rollout ${verb} ${r.id}`) : null), r.settled ? null : hint());
 }
 
@@ -88,7 +88,7 @@ function wave(r, w, number, start, end, live) {
   const [done, back] = ["succeeded", "rolled-back"].map((phase) => w.groups.filter((g) => g.phase === phase).length);
   return h("li", { class: "wave " + kindOf(w.phase) + (current ? " current" : "") },
     h("div", { class: "wave-head" }, glyph(w.phase, 20), h("h3", {}, w.name), h("span", { class: "state " + kindOf(w.phase) }, stateName(w.phase)), h("span", { class: "quiet" }, back > 0 ? t("rollout.groups.back", back, w.groups.length) : t("rollout.groups", done, w.groups.length)), soak(r, w, live)),
-    bar(w, start, end, live), w.reason ? h("p", { class: "reason" }, said(w.reason)) : null, groups(w, r.id + " " + number, (g) => [retry(r, number, g), skip(r, number, g)]),
+    bar(w, start, end, live), w.reason ? h("p", { class: "reason" }, textOf(w, "reason")) : null, groups(w, r.id + " " + number, (g) => [retry(r, number, g), skip(r, number, g)]),
     h("ul", { class: "notes" }, w.gates.map((g) => h("li", {}, stateWord(g.result, t("rollout.gate", t("rollout.gate." + g.kind), t("rollout.gate." + g.when), stateName(g.result))), g.url ? [" ", h("code", {}, g.url)] : null, metric(g.metric, g.detail), g.by ? " · " + t("rollouts.by", g.by) : null, g.skipped ? " · " + t("rollout.skipped", said(g.skipped)) : null, g.detail ? h("span", { class: "quiet" }, " ", said(g.detail)) : null)),
       w.window ? h("li", {}, h("code", {}, w.window.join(", ")), ` (${w.windowZone}) `, w.windowNext ? (moment(w.windowNext).getTime() <= live.now() ? t("rollout.window.open") : t("rollout.window.next", stamp(w.windowNext))) : t("rollout.window.never")) : null,
       h("li", { class: "quiet" }, t("rollout.limits", w.maxConcurrent, w.maxFailures, t("then." + w.onFailure), t(w.needsCanary ? "offline.canary" : "offline." + w.onOffline)), w.deadlineSeconds > 0 ? " · " + t("rollout.deadline", span(w.deadlineSeconds)) : null)));
@@ -135,7 +135,7 @@ function folded(key, chips) {
 }
 
 function groups(w, key, button) {
-  const chip = (g) => h("li", { class: "groupchip " + kindOf(g.phase) }, glyph(g.phase), groupLink(g.group), h("span", { class: "quiet" }, stateName(g.phase)), g.reason ? h("span", { class: "why" }, said(g.reason)) : null, button(g));
+  const chip = (g) => h("li", { class: "groupchip " + kindOf(g.phase) }, glyph(g.phase), groupLink(g.group), h("span", { class: "quiet" }, stateName(g.phase)), g.reason ? h("span", { class: "why" }, textOf(g, "reason")) : null, button(g));
   const sorted = [...w.groups].sort((a, b) => (severity[b.phase] ?? 5) - (severity[a.phase] ?? 5) || (a.group < b.group ? -1 : 1));
   if (sorted.length <= manyGroups) return h("ul", { class: "groupchips" }, sorted.map(chip));
   const inPhase = (...phases) => sorted.filter((g) => phases.includes(g.phase));

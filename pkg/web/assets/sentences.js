@@ -1,6 +1,6 @@
 // Translates what agents say. Causes and waits come with an ID, and translations.js has their texts. Other texts are parsed:
 // those of older agents, the steps and reasons of rollouts, events, and errors. The list here and failures.js have the
-// patterns, in which %s is any text. A test compares them with the sources of the agent.
+// patterns, in which %s is any text. A test compares them with the sources of the agent. Add no patterns: new texts get IDs.
 
 import { causeWords } from "./causes.js";
 import { failures } from "./failures.js";
@@ -131,7 +131,6 @@ const zh = [
   ["the group was forgotten", "该分组已注销"],
   ["it shows something newer than this rollout", "其镜像比本上线单的更新"],
   ["%s is unreachable: %s", "{0} 失联：{1}"],
-  ["the registry of %s is down or read-only", "{0} 的镜像仓库已停止或处于只读模式"],
   ["no report since the root of headquarters was elected", "总部选出新的主节点之后尚未收到上报"],
   ["the group has the catalog of another history, and must accept this one first", "该分组的镜像目录与总部的历史不一致，需要先接受总部当前的镜像目录"],
   ["has not received the record yet", "尚未收到此记录"],
@@ -461,6 +460,15 @@ function parsed(text) {
   return found.own;
 }
 
+// parsedAround is parsed for a text with one part whose translation is known.
+function parsedAround(text, part, own) {
+  if (kept.get(part)?.own !== own) {
+    kept.clear(); // texts with that part may have been translated without it
+    kept.set(part, { own, left: 0 });
+  }
+  return parsed(text);
+}
+
 // byID returns the translation of a sentence of a document. It returns undefined if the page is in English, if there is no
 // sentence, or if a newer agent has sent an ID that is not known here.
 function byID(sentence) {
@@ -473,6 +481,7 @@ function filled(sentence) {
   const args = (sentence.args || []).map(filled);
   if (args.includes(undefined)) return undefined;
   if (sentence.id === "quote") return parsed(args[0] ?? "");
+  if (sentence.id === "stored") return parsedAround(args[0], args[1], args[2]);
   if (sentence.id === "state") return stateName(args[0]);
   return translations[sentence.id]?.[0]?.replace(/\{(\d)\}/g, (_, i) => args[i] ?? "");
 }

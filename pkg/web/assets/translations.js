@@ -342,6 +342,7 @@ export const translations = {
   "fix-registry-digest": ["检查 {0} 与 {1} 之间是否有改动内容的代理服务器", "check whether a proxy between %s and %s changes content"],
   "registry-disk": ["镜像仓库的磁盘已满", "the disk of the registry is full"],
   "fix-registry-disk": ["在 {0} 的磁盘上释放空间"],
+  "registry-down": ["{0} 的镜像仓库已停止或处于只读模式"],
   "registry-error": ["镜像仓库内部错误", "the registry has an internal error"],
   "fix-registry-error": ["在 {0} 的日志中查找原因", "check the log of %s"],
   "registry-gateway": ["反向代理无法访问后端的镜像仓库", "the proxy in front of the registry gets no answer from it"],

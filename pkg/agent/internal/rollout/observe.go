@@ -12,6 +12,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
@@ -334,7 +335,7 @@ func (o *observer) whyOffline(h *treev1.SiteHealth) string {
 	case unreachable:
 		return h.GetSite() + " is unreachable: " + h.GetReason()
 	case status.Offline(h, o.sites[h.GetGroup()], o.now):
-		return "the registry of " + h.GetSite() + " is down or read-only"
+		return reasons.RegistryDown(h.GetSite()).GetText()
 	}
 	return ""
 }
