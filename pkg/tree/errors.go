@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -155,11 +154,11 @@ func fromStream(err error) error {
 	case codes.OK:
 		return err
 	case codes.Aborted:
-		return fmt.Errorf("%w: %s", errAgain, strings.TrimPrefix(st.Message(), errAgain.Error()+": "))
+		return &kindError{errAgain, st.Message()}
 	case codes.FailedPrecondition:
 		return errParentNotRoot
 	case codes.AlreadyExists:
-		return fmt.Errorf("%w: %s", errReplaced, strings.TrimPrefix(st.Message(), errReplaced.Error()+": "))
+		return &kindError{errReplaced, st.Message()}
 	case codes.PermissionDenied, codes.Unauthenticated:
 		return fmt.Errorf("%w: %s", ErrRefused, st.Message())
 	case codes.InvalidArgument, codes.ResourceExhausted, codes.Internal:
@@ -171,5 +170,20 @@ func fromStream(err error) error {
 
 // refused returns an ErrRefused with the reason.
 func refused(format string, args ...any) error {
-	return fmt.Errorf("%w: %s", ErrRefused, fmt.Sprintf(format, args...))
+	return &kindError{ErrRefused, fmt.Sprintf(format, args...)}
 }
+
+// notMember returns an ErrNotMember for a site.
+func notMember(site, group string) error {
+	return &kindError{ErrNotMember,
+		fmt.Sprintf("site %s is not a member of group %s; 'fanoutctl member list' lists them", site, group)}
+}
+
+// kindError is one of the errors of this package, with a text that is complete without the name of its kind.
+type kindError struct {
+	kind error
+	text string
+}
+
+func (e *kindError) Error() string { return e.text }
+func (e *kindError) Unwrap() error { return e.kind }

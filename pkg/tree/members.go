@@ -115,8 +115,7 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 	entry := n.Catalog().Member(site)
 	i := slices.IndexFunc(conf, func(s raft.Server) bool { return isServerOf(s, site) })
 	if i < 0 && entry == nil {
-		return fmt.Errorf("%w: site %s is not a member of group %s; 'fanoutctl member list' lists them",
-			ErrNotMember, site, n.cfg.Group)
+		return notMember(site, n.cfg.Group)
 	}
 	if i >= 0 {
 		if err := l.mayBeRemoved(ctx, conf, site); err != nil {

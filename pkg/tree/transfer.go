@@ -36,8 +36,7 @@ func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 		func(m *catalogv1.Member) bool { return m.Site == site }):
 		return "", refused("site %s was added to group %s, but its agent has not joined yet", site, n.cfg.Group)
 	case i < 0:
-		return "", fmt.Errorf("%w: site %s is not a member of group %s; 'fanoutctl member list' lists them",
-			ErrNotMember, site, n.cfg.Group)
+		return "", notMember(site, n.cfg.Group)
 	case conf[i].Suffrage != raft.Voter:
 		return "", refused("site %s has no vote yet: it gets one when it has caught up", site)
 	case l.isWitness(site) && l.anyRegistry():

@@ -8,7 +8,6 @@ import (
 	"iter"
 	"math"
 	"os"
-	"strings"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -183,7 +182,7 @@ func (s *CatalogHandlers) AcceptEpoch(
 func catalogStatus(err error) error {
 	switch {
 	case errors.Is(err, tree.ErrRefused):
-		return status.Error(codes.FailedPrecondition, strings.TrimPrefix(err.Error(), tree.ErrRefused.Error()+": "))
+		return status.Error(codes.FailedPrecondition, err.Error())
 	case errors.Is(err, tree.ErrNotRoot):
 		return status.Error(codes.Unavailable, "the root of the group has just changed")
 	case errors.Is(err, catalog.ErrCorrupt):

@@ -143,11 +143,7 @@ func membershipStatus(err error) error {
 	case errors.Is(err, context.Canceled):
 		code = codes.Canceled
 	}
-	text := wording.Error(err)
-	for _, kind := range []error{tree.ErrRefused, tree.ErrNotMember} {
-		text = strings.TrimPrefix(text, kind.Error()+": ")
-	}
-	return status.Error(code, text)
+	return status.Error(code, wording.Error(err))
 }
 
 // Members implements adminv1.AdminServiceServer.
