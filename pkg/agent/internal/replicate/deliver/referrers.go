@@ -3,7 +3,6 @@ package deliver
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 
@@ -12,7 +11,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/text/phrase"
-	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -112,8 +110,7 @@ func (d *delivery) leaveOutReferrer(root string, err error) bool {
 	d.wanted = proto.CloneOf(d.wanted)
 	d.wanted.Referrers = slices.Delete(d.wanted.Referrers, i, i+1)
 	d.site.Logger.Warn("a referrer is left out", "ref", d.ref.String(), "digest", root, "error", err)
-	d.site.Events.Warning("ReferrerLeftOut", d.ref.String(),
-		fmt.Sprintf("referrer %s: %s", root, causes.Short(wording.Error(err))))
+	d.site.Events.ReportError("ReferrerLeftOut", d.ref.String(), "referrer "+root+": ", err)
 	return true
 }
 

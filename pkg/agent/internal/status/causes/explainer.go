@@ -23,7 +23,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
-	"github.com/fanout-io/fanout/pkg/reconcile"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -94,7 +93,7 @@ func (x *Explainer) Summarize(err error) string { return x.Describe(err).GetText
 func (x *Explainer) Describe(err error) *sentence.Sentence {
 	var answer interface{ GRPCStatus() *status.Status }
 	if errors.As(err, &answer) && !errors.As(err, new(*transfer.SourcesError)) {
-		return sentence.Quote(Short(wording.Of(err))) // another agent has explained it
+		return sentence.Quote(wording.Of(err)) // another agent has explained it
 	}
 	return Summary(x.Explain(catalog.Ref{}, err))
 }
@@ -281,21 +280,14 @@ func quote(err error) *sentence.Sentence {
 		} else if e.Status < http.StatusInternalServerError {
 			text = afterCode(e.Code, text)
 		} else {
-			text = innermost(text)
+			text = lastPart(text)
 		}
 		text, _, _ = strings.Cut(text, harborSetting)
 		text = cmp.Or(text, strings.TrimSpace(fmt.Sprintf("status %d %s", e.Status, e.Code)))
 	case errors.As(err, &refusal):
 		text = refusal.Message
-		if ref, rest, ok := strings.Cut(text, ": "); ok && !strings.Contains(ref, " ") {
-			text = rest
-		}
-		text, _, _ = strings.Cut(text, ": ")
 	default:
-		text = innermost(strings.TrimSuffix(wording.Error(err), ": "+registry.ErrInvalid.Error()))
-		if text == reconcile.ErrMalformed.Error() {
-			return nil // the summary says so
-		}
+		text = wording.Error(innermost(err))
 	}
 	text = phrase.Clip(text, maxQuote)
 	return sentence.Quote(strings.TrimRight(text, "."))
@@ -310,17 +302,32 @@ func afterCode(code, message string) string {
 	return parts[0]
 }
 
-// innermost returns the last part of a chain of errors.
-func innermost(text string) string {
+// lastPart returns the end of a chain of errors in the message of a registry.
+func lastPart(text string) string {
 	text = wording.FirstLine(text)
 	return strings.TrimSpace(text[strings.LastIndex(text, ": ")+1:])
 }
 
-// Short keeps the outermost and the innermost part of a chain of errors.
-func Short(text string) string {
-	parts := strings.Split(text, ": ")
-	if len(parts) > 2 {
-		return parts[0] + ": " + parts[len(parts)-1]
+// innermost returns the last error of a chain that wraps another one. The very last one is often only a kind, such as
+// registry.ErrInvalid.
+func innermost(err error) error {
+	for unwrap(unwrap(err)) != nil {
+		err = unwrap(err)
 	}
-	return text
+	return err
+}
+
+// unwrap is errors.Unwrap, but takes the last one of several errors.
+func unwrap(err error) error {
+	var all []error
+	switch e := err.(type) {
+	case *transfer.SourcesError:
+		all = e.Errs
+	case interface{ Unwrap() []error }:
+		all = e.Unwrap()
+	}
+	if len(all) > 0 {
+		return all[len(all)-1]
+	}
+	return errors.Unwrap(err)
 }

@@ -3,6 +3,9 @@ package diagnose
 import (
 	"context"
 	"errors"
+	"net"
+	"net/url"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -29,7 +32,8 @@ func doctorOf(cfg *config.Config) *Doctor {
 // TestRegistryFailed: doctor explains an error of the registry like why does. If a right is missing, only
 // the check knows which one.
 func TestRegistryFailed(t *testing.T) {
-	const closed = `Get "https://registry.sz/v2/": dial tcp 127.0.0.1:1: connect: connection refused`
+	closed := &url.Error{Op: "Get", URL: "https://registry.sz/v2/",
+		Err: &net.OpError{Op: "dial", Net: "tcp", Err: os.NewSyscallError("connect", errors.New("connection refused"))}}
 	d := doctorOf(agenttest.City())
 	refuses := agenttest.ClosedAddr(t)
 	gone, err := registry.New(registry.Config{URL: "http://" + refuses})
@@ -47,7 +51,7 @@ func TestRegistryFailed(t *testing.T) {
 		{"not running", gone.Ping(t.Context()), "the registry does not answer", "start https://registry.sz, or fix the network between it and sz-a"},
 		{"no answer", gone.Ping(late), "the operation timed out", "check the load of sz-a and of https://registry.sz"},
 		{"403", &registry.Error{Op: "push blob", Repository: "a/b", Status: 403, Code: "DENIED"}, "the agent's account may not push to a/b", "give rights"},
-		{"other", errors.New(closed), "the agent has an internal error (connection refused)", "give rights"},
+		{"other", closed, "the agent has an internal error (connection refused)", "give rights"},
 	} {
 		got := d.registryFailed("x", c.err, "give rights")
 		if got.State != CheckFail || !strings.Contains(got.Fix, c.mend) || got.Detail != c.detail {
