@@ -19,7 +19,8 @@ func TestRollout_Metric(t *testing.T) {
 		c.Query, c.SuccessCondition, c.FailureCondition, c.Count, c.FailureLimit = "errors", "result[0] <= baseline[0]", "result[0] > 9", 5, 1
 		r.Waves[1].Gates = []*catalogv1.RolloutGate{{After: true, Result: "waiting", Attempts: 4, Detail: "result 1, baseline 2", Good: 1, Bad: 1,
 			Took: durationpb.New(120 * time.Millisecond), Waited: durationpb.New(90 * time.Second), Answers: []*catalogv1.GateAnswer{
-				{Value: "12", Baseline: "2", Verdict: "bad"}, {Value: "3", Baseline: "2"}, {Value: "1", Baseline: "2", Verdict: "good"}}}}
+				{Value: "12", Baseline: "2", Verdict: "bad"}, {Value: "3", Baseline: "2"}, {Value: "1", Baseline: "2", Verdict: "good", At: r.Started}}}}
+		r.Waves[1].Gates[0].At = r.Started
 	})
 	if text := strings.Join(strings.Fields(doc.Text(view.Style{})), " "); strings.Contains(text, "; 1, last response") {
 		t.Errorf("the last answer is there twice: %s", text)
@@ -38,7 +39,8 @@ func TestRollout_Baseline(t *testing.T) {
 		state *catalogv1.RolloutGate
 		want  string
 	}{
-		{&catalogv1.RolloutGate{Result: "passed", Attempts: 1, Detail: "baseline errors=2"}, "before the wave: baseline of http://h: errors=2"},
+		{&catalogv1.RolloutGate{Result: "passed", Attempts: 1, Detail: "baseline errors=2", Answers: []*catalogv1.GateAnswer{{Value: "errors=2"}}},
+			"before the wave: baseline of http://h: errors=2"},
 		{&catalogv1.RolloutGate{Result: "waiting", Attempts: 2, Detail: "status 503"}, "before the wave: baseline of http://h: waiting, called 2 times, last response: status 503"},
 		{&catalogv1.RolloutGate{Result: "passed", Attempts: 2, Detail: "status 503", By: "ann", Skipped: "it is new"}, "before the wave: baseline of http://h: skipped by ann: it is new"},
 	} {

@@ -279,7 +279,8 @@ func (w RolloutWave) progress() string {
 // waveNotes returns what a wave waits for, and its next steps.
 func (r Rollout) waveNotes(w RolloutWave) (notes []string) {
 	over := slices.Contains([]string{catalog.WaveSucceeded, catalog.WaveFailed, catalog.WaveSkipped}, w.Phase) || r.Over()
-	if w.Reason != "" && w.Reason != r.Reason && !strings.HasSuffix(r.Reason, ": "+w.Reason) {
+	inHeader := r.Reason == w.Reason || r.Reason == "wave "+w.Name+": "+w.Reason
+	if w.Reason != "" && !inHeader {
 		notes = append(notes, w.Reason)
 	}
 	gates := func(when string) {
@@ -377,13 +378,13 @@ func (g RolloutGate) text() string {
 		return what + ": skipped by " + cmp.Or(g.By, "an unknown user") + ": " + g.Skipped
 	}
 	if g.Kind == "baseline" && g.Result == catalog.GatePassed {
-		return what + ": " + strings.TrimPrefix(g.Detail, "baseline ")
+		return what + ": " + cmp.Or(g.Baseline, g.Detail)
 	}
 	what += ": " + g.Result
 	if g.Attempts > 0 {
 		what += ", called " + Times(g.Attempts)
 	}
-	what += g.Metric.progress(g.Detail)
+	what += g.Metric.progress(g.At)
 	if g.Detail != "" {
 		what += ", last response: " + g.Detail
 		if g.TookSeconds > 0 && g.Metric == nil { // an answer matters, not its delay
