@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -17,9 +16,6 @@ func urgentFlag(cmd *cobra.Command, urgent *bool) {
 func isUrgent(r *adminv1.PublishResponse) bool {
 	return r.GetUrgent() || urgentFromText(r.GetMessage())
 }
-
-// urgentFromText reads the message of an agent of release 0.3.0, which does not set the field.
-func urgentFromText(message string) bool { return strings.Contains(message, "it is urgent until ") }
 
 // warnNotUrgent says that --urgent had no effect. The command continues, since a fix must not fail for that.
 func (a *app) warnNotUrgent(what string) {
