@@ -102,7 +102,7 @@ groups:
       description: Then no other agent talks to this one. Replace its files; the agent reads them again by itself. Its registry keeps serving.
       runbook: docs/alerts.md#fanoutcertificateends
   - alert: FanoutAuthorityExpires
-    expr: fanout_certificate_expiry_timestamp_seconds{certificate="authority"} - time() < 60 * 86400
+    expr: fanout_certificate_expiry_timestamp_seconds{certificate="authority"} - time() < 60 * 86400 unless fanout_certificate_expiry_timestamp_seconds{certificate="authority"} - time() >= fanout_certificate_lifetime_seconds / 4
     for: 1h
     labels: {severity: warning}
     annotations:
@@ -111,7 +111,8 @@ groups:
       runbook: docs/alerts.md#fanoutauthorityexpires
   - alert: FanoutDiskAlmostFull
     # Images may fill a disk up to its reserve of 1 GiB. Like fanoutctl status, this warns when half of that is gone.
-    expr: fanout_disk_free_bytes < 512 * 1024 * 1024
+    # A small disk reserves a tenth of its size, but always needs 256 MiB.
+    expr: fanout_disk_free_bytes < 512 * 1024 * 1024 unless fanout_disk_free_bytes >= clamp_min(fanout_disk_size_bytes / 20, 256 * 1024 * 1024)
     for: 15m
     labels: {severity: warning}
     annotations:

@@ -17,7 +17,7 @@ func TestAlerts(t *testing.T) {
 	}
 	// operand returns the product of the numbers after an operator in the expression of an alert.
 	operand := func(alert, operator string) int64 {
-		found := regexp.MustCompile(`alert: ` + alert + `\n(?: *#.*\n)* *expr: .*? ` + operator + ` (\d+(?: \* \d+)*)`).FindSubmatch(rules)
+		found := regexp.MustCompile(`alert: ` + alert + `\n(?: *#.*\n)* *expr: .*?` + operator + ` (\d+(?: \* \d+)*)`).FindSubmatch(rules)
 		if found == nil {
 			t.Fatalf("%s has no number after %s", alert, operator)
 		}
@@ -34,14 +34,15 @@ func TestAlerts(t *testing.T) {
 		if got := time.Duration(operand(alert, "<")) * time.Second; got != kind.Period(0) {
 			t.Errorf("%s fires %s before the end, and status names the %s certificate %s before it", alert, got, kind, kind.Period(0))
 		}
-	}
-	if got := day / time.Duration(operand(certificate, "/")); got != Fabric.Period(day) {
-		t.Errorf("for a certificate of one day, the alert fires %s before the end, and status %s", got, Fabric.Period(day))
+		if got := day / time.Duration(operand(alert, "/")); got != kind.Period(day) {
+			t.Errorf("for a certificate of one day, %s fires %s before the end, and status %s", alert, got, kind.Period(day))
+		}
 	}
 
-	free := operand("FanoutDiskAlmostFull", "<")
-	for _, total := range []int64{10 << 30, 10 << 40} {
-		if Disk(free-1, total) != Due || Disk(free, total) != Early {
+	const disk = "FanoutDiskAlmostFull"
+	for _, total := range []int64{2 << 30, 8 << 30, 10 << 30, 10 << 40} {
+		free := min(operand(disk, "<"), max(total/operand(disk, "/"), operand(disk, ",")))
+		if Disk(free-1, total) < Due || Disk(free, total) != Early {
 			t.Errorf("the alert fires below %d of %d bytes, and status begins to warn at another point", free, total)
 		}
 	}

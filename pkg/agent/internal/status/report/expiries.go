@@ -76,15 +76,19 @@ func (r *Health) authorityExpiry() *treev1.Expiry {
 	if known := r.Expiring.authority; known != nil && known.GetNotAfter().AsTime().Equal(end) {
 		return known
 	}
-	var lifetime time.Duration
-	certs, _ := serving.ReadCertificates(r.Config.TLS.CA) // doctor reports a file that can't be read
+	r.Expiring.authority = expiry(notice.Authority, end, authorityLifetime(r.Config.TLS.CA, end))
+	return r.Expiring.authority
+}
+
+// authorityLifetime returns the lifetime of the authority in a file that ends at a time, or 0 if it is not known.
+func authorityLifetime(file string, end time.Time) (lifetime time.Duration) {
+	certs, _ := serving.ReadCertificates(file) // doctor reports a file that can't be read
 	for _, c := range certs {
 		if c.NotAfter.Equal(end) {
 			lifetime = end.Sub(c.NotBefore)
 		}
 	}
-	r.Expiring.authority = expiry(notice.Authority, end, lifetime)
-	return r.Expiring.authority
+	return lifetime
 }
 
 // WatchAccount keeps asking Harbor when the agent's robot account ends, until ctx ends.

@@ -76,6 +76,8 @@ var (
 		"Bytes deleted from the spool to free space.", nil, nil)
 	descDiskFree = prometheus.NewDesc("fanout_disk_free_bytes",
 		"Free space on the disk of dataDir (data) and on that of the embedded registry (registry).", []string{"disk"}, nil)
+	descDiskSize = prometheus.NewDesc("fanout_disk_size_bytes",
+		"Size of the disk of dataDir (data) and of that of the embedded registry (registry).", []string{"disk"}, nil)
 	descRegistryUp = prometheus.NewDesc("fanout_registry_up",
 		"1 if the last check of the registry succeeded. Absent at a witness.", nil, nil)
 	descCertLifetime = prometheus.NewDesc("fanout_certificate_lifetime_seconds",
@@ -132,7 +134,7 @@ var pendingStates = []string{refs.Waiting, refs.Delivering, refs.Failed, refs.He
 // Describe implements prometheus.Collector.
 func (m *Measures) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
-		descSpoolUsed, descSpoolLimit, descSpoolEvicted, descDiskFree, descRegistryUp, descCertificate,
+		descSpoolUsed, descSpoolLimit, descSpoolEvicted, descDiskFree, descDiskSize, descRegistryUp, descCertificate,
 		descCertLifetime, descPending, descUnpublished, descConflicts, descDeletions, descExisting, descSpans,
 		descSpansSent, descTerm, descHasRoot, descSigningKey, descProblems,
 		descSiteState, descSiteLag, descSiteLagTime, descSiteLeft, descSitePending, descSiteAccepted, descSiteContact,
@@ -161,6 +163,14 @@ func flag(yes bool) float64 {
 	return 0
 }
 
+// disk sends the metrics of the disk that has a directory.
+func (m *Measures) disk(ch chan<- prometheus.Metric, name, dir string) {
+	if free, total, ok := m.Env.DiskSpace(dir); ok {
+		gauge(ch, descDiskFree, float64(free), name)
+		gauge(ch, descDiskSize, float64(total), name)
+	}
+}
+
 // own sends the metrics of this agent.
 func (m *Measures) own(ch chan<- prometheus.Metric) {
 	used, limit := m.Spool.Usage()
@@ -168,13 +178,9 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 	gauge(ch, descSpoolLimit, float64(limit))
 	ch <- prometheus.MustNewConstMetric(descSpoolEvicted, prometheus.CounterValue,
 		float64(m.Spool.Counters().EvictedBytes))
-	if left, ok := local.FreeSpace(m.Env, m.Config.DataDir); ok {
-		gauge(ch, descDiskFree, float64(left), "data")
-	}
+	m.disk(ch, "data", m.Config.DataDir)
 	if m.Config.Registry.Type == "embedded" {
-		if left, ok := local.FreeSpace(m.Env, m.Config.Registry.Data); ok {
-			gauge(ch, descDiskFree, float64(left), "registry")
-		}
+		m.disk(ch, "registry", m.Config.Registry.Data)
 	}
 	if !m.Config.Witness() {
 		gauge(ch, descRegistryUp, flag(m.Checks.State().Err == nil))
@@ -183,6 +189,9 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 		gauge(ch, descCertificate, float64(m.Identity.NotAfter().Unix()), "fabric")
 		gauge(ch, descCertificate, float64(m.Identity.AuthorityNotAfter().Unix()), "authority")
 		gauge(ch, descCertLifetime, m.Identity.Lifetime().Seconds(), "fabric")
+		if lifetime := authorityLifetime(m.Config.TLS.CA, m.Identity.AuthorityNotAfter()); lifetime > 0 {
+			gauge(ch, descCertLifetime, lifetime.Seconds(), "authority")
+		}
 	}
 	for name, cert := range m.Certificates {
 		if cert == nil {
