@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -14,9 +15,13 @@ import (
 // events records the reason of each event and the first word of its message.
 type events []string
 
-func (e *events) Normal(reason, _, message string)  { e.AddForAll("Normal", reason, nil, message) }
-func (e *events) Warning(reason, _, message string) { e.AddForAll("Warning", reason, nil, message) }
-func (e *events) AddForAll(_, reason string, _ []string, message string) {
+func (e *events) Normal(reason, _, message string)  { e.add(reason, message) }
+func (e *events) Warning(reason, _, message string) { e.add(reason, message) }
+func (e *events) AddSentence(_, reason string, _ []string, message *sentence.Sentence, _ string) {
+	e.add(reason, message.GetText())
+}
+
+func (e *events) add(reason, message string) {
 	*e = append(*e, reason+" "+strings.Fields(message)[0])
 }
 

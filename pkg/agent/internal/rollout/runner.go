@@ -15,6 +15,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
@@ -29,7 +30,7 @@ import (
 type Events interface {
 	Normal(reason, ref, message string)
 	Warning(reason, ref, message string)
-	AddForAll(kind, reason string, refs []string, message string)
+	AddSentence(kind, reason string, refs []string, message *sentence.Sentence, full string)
 }
 
 // Values stores small values across restarts. ReadValue leaves v unchanged if the key is missing.
@@ -142,7 +143,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 			own: r.Group, manifest: r.Store.Manifest, propose: r.Node.Change, promotions: r.Promotions, logger: r.Logger,
 		},
 	}).init()
-	steps := newStepFinder(r.reportStep)
+	steps := newStepFinder(func(s Step) { r.reportStep(s, r.Node.Catalog().Members()) })
 	spans := &spanRecorder{tracer: r.Tracer}
 	freezes := freezeReporter{}
 	archive := &archiver{propose: r.Node.Change, logger: r.Logger}

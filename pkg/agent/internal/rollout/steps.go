@@ -10,6 +10,8 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/reasons"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -179,8 +181,18 @@ type itemRef struct {
 	Digest string `json:"digest"`
 }
 
+// eventMessage returns the message of the event for a step. members are those of headquarters.
+func (s Step) eventMessage(members []*catalogv1.Member) *sentence.Sentence {
+	var masters []string
+	for _, m := range members {
+		masters = append(masters, m.GetSite())
+	}
+	text := fmt.Sprintf("rollout %s: %s, by %s", s.rollout.GetId(), s.step.GetText(), s.step.GetActor())
+	return sentence.Stored(text, reasons.Possible(masters))
+}
+
 // reportStep adds an event for a step, and sends it to all configured addresses.
-func (r *Runner) reportStep(s Step) {
+func (r *Runner) reportStep(s Step, members []*catalogv1.Member) {
 	ro := s.rollout
 	data := stepData{
 		Rollout: ro.GetId(), Plan: ro.GetPlan().GetName(), Kind: s.Kind, Text: s.step.GetText(),
@@ -205,8 +217,7 @@ func (r *Runner) reportStep(s Step) {
 		case "failed", "paused", "rolling-back", "group":
 			kind = "Warning"
 		}
-		r.Events.AddForAll(kind, StepReason(s.Kind), refs, fmt.Sprintf("rollout %s: %s, by %s", ro.GetId(),
-			s.step.GetText(), s.step.GetActor()))
+		r.Events.AddSentence(kind, StepReason(s.Kind), refs, s.eventMessage(members), "")
 	}
 	message := messageOf(s, r.Env.Now())
 	for _, n := range r.notifiers {

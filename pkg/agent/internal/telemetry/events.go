@@ -49,17 +49,14 @@ func (e *Events) ReportError(reason, ref, prefix string, err error) {
 
 // Add adds an event. full is the whole text of an error that the message summarizes.
 func (e *Events) Add(kind, reason, ref, message, full string) {
-	e.AddSentence(kind, reason, ref, sentence.Quote(message), full)
-}
-
-// AddSentence is Add for a message with an ID. New messages need one, so that the web page can translate them.
-func (e *Events) AddSentence(kind, reason, ref string, message *sentence.Sentence, full string) {
-	e.add(kind, reason, []string{ref}, message, full)
+	e.AddSentence(kind, reason, []string{ref}, sentence.Quote(message), full)
 }
 
 // AddForAll adds one event about several refs.
+//
+// Deprecated: use AddSentence. This stays for the users of Agent.Events.
 func (e *Events) AddForAll(kind, reason string, refs []string, message string) {
-	e.add(kind, reason, refs, sentence.Quote(message), "")
+	e.AddSentence(kind, reason, refs, sentence.Quote(message), "")
 }
 
 // Concerns reports whether an event is about a ref.
@@ -67,7 +64,8 @@ func Concerns(ev *adminv1.EventsResponse, ref string) bool {
 	return ev.GetRef() == ref || slices.Contains(ev.GetRefs(), ref)
 }
 
-func (e *Events) add(kind, reason string, refs []string, message *sentence.Sentence, full string) {
+// AddSentence is Add for a message with an ID. New messages need one, so that the web page can translate them.
+func (e *Events) AddSentence(kind, reason string, refs []string, message *sentence.Sentence, full string) {
 	ref := ""
 	if len(refs) > 0 {
 		ref = refs[0]
