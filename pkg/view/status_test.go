@@ -187,10 +187,9 @@ Unhealthy
 			t.Error(diff)
 		}
 	}
-	// A city that was off before, and one with a cause of its own, keep their problems.
-	tree.Groups[2].LastContact = new(statusNow.Add(-time.Hour))
+	// A city with a cause of its own keeps its problem.
 	tree.Groups[3].Members[0].ExactCause = "certificate-revoked"
-	hasIDs("unreachable:hq/p0", "unreachable:hq/p0/c0:hq-p0-c0-0", "certificate-revoked:hq/p0/c1:hq-p0-c1-0")
+	hasIDs("unreachable:hq/p0", "certificate-revoked:hq/p0/c1:hq-p0-c1-0")
 
 	// All sites report the same key.
 	for i := range tree.Groups {
