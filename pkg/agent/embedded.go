@@ -184,7 +184,11 @@ func (e *hostedRegistry) isOpen() bool {
 func (e *hostedRegistry) disk() *space.Disk {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return &space.Disk{Config: e.config, Env: e.env, Logger: e.logger, Registry: e.registry}
+	disk := &space.Disk{Config: e.config, Env: e.env, Logger: e.logger}
+	if e.registry != nil {
+		disk.Registry = e.registry
+	}
+	return disk
 }
 
 func (e *hostedRegistry) close() error {

@@ -163,7 +163,7 @@ func (a *Agent) buildActions(underway *deliver.Underway, promotions *desired.Pro
 		},
 	}
 	a.auditor = &audit.Auditor{
-		Config: a.Config, Env: a.env, Registry: a.registry, Embedded: a.Embedded, Store: a.Store, Desired: a.desired,
+		Config: a.Config, Env: a.env, Registry: a.registry, Store: a.Store, Desired: a.desired,
 		Refs: a.refs, Content: a.content, Sites: a.sites, HoldContent: a.deliverer.HoldContent,
 		Failures: a.queue.Failures, FirstSweep: a.Checks.FirstSweep(),
 		Summarize: a.explainer.Summarize, Scrub: a.Counts.Scrub, Events: a.Events, Logger: a.Logger,
@@ -212,7 +212,10 @@ func (a *Agent) buildKeeper() {
 		Config: a.Config, Env: a.env, Node: a.member, Registry: a.registry, Desired: a.desired, Refs: a.refs,
 		Queue: a.queue, Explainer: a.explainer, Events: a.Events, Logger: a.Logger,
 	}
-	a.space.Spool, a.space.Registry, a.space.Holds = a.Store.Spool(), a.Embedded, reconciler
+	if a.Embedded != nil {
+		a.space.Registry = a.Embedded
+	}
+	a.space.Spool, a.space.Holds = a.Store.Spool(), reconciler
 	a.space.Resumable, a.space.LogError = a.isResumable, a.Node.DiskTrouble
 	a.sweeper = sweep.New(sweep.Deps{
 		Config: a.Config, Env: a.env, Registry: a.registry, Checks: a.Checks, Content: a.content, Store: a.Store,

@@ -121,8 +121,11 @@ func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Unde
 	}
 	a.registry = &local.Registry{
 		Client: a.Registry, Headquarters: a.Config.Headquarters(), Store: a.Store, Stored: a.refs.Stored, Logger: a.Logger,
-		Tenant: a.Names.Tenant, WantsPrivate: a.refs.HoldsPrivately, Platforms: a.desired.Platforms, Embedded: a.Embedded,
+		Tenant: a.Names.Tenant, WantsPrivate: a.refs.HoldsPrivately, Platforms: a.desired.Platforms,
 		NeedsPrivate: a.refs.MustStayPrivate,
+	}
+	if a.Embedded != nil {
+		a.registry.Embedded = a.Embedded
 	}
 	return address, err
 }

@@ -17,15 +17,13 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // Auditor compares this site's registry with the catalog, down to the bytes, and repairs it.
 type Auditor struct {
 	Config   *config.Config
 	Env      *env.Env
-	Registry *local.Registry    // nil at a witness
-	Embedded *registry.Embedded // nil unless the registry is embedded
+	Registry *local.Registry // nil at a witness
 	Store    naming.Store
 	Desired  *desired.View
 	Refs     *refs.Table

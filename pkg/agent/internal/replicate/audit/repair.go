@@ -9,10 +9,10 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // repair delivers the refs with defects again. It first forgets that the registry has the missing or damaged
@@ -60,8 +60,8 @@ func (x *Auditor) repair(ctx context.Context, list []local.Defect) (obstacles ma
 // dropDamaged removes damaged content from the registry, so that it can be put again. It returns why that is
 // not possible, with advice.
 func (x *Auditor) dropDamaged(ctx context.Context, d local.Defect) (why string, err error) {
-	if x.Embedded != nil {
-		dropped, err := x.Embedded.DropDamaged(ctx, d.Digest)
+	if x.Registry.Embedded != nil {
+		dropped, err := x.Registry.Embedded.DropDamaged(ctx, d.Digest)
 		if err != nil || !dropped {
 			return "", err
 		}

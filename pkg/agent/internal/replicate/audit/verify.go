@@ -143,7 +143,7 @@ func (v *verifying) checkAll(ctx context.Context) error {
 		if len(f.diffs) > 0 || f.held {
 			v.found[catalog.RefOf(rec)] = f
 		}
-		if unreadable == maxUnreadable && v.site.Embedded == nil { // that one answers, so its files are damaged
+		if unreadable == maxUnreadable && v.site.Registry.Embedded == nil { // that one answers, so its files are damaged
 			v.siteDefects = append(v.siteDefects, local.Defect{
 				Kind: local.KindUnreadable, Reason: "stopped, because the registry answers no requests",
 			})

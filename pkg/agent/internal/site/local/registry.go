@@ -8,16 +8,22 @@ import (
 	"fmt"
 	"log/slog"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
+
+// Storage gives direct access to the files of an embedded registry.
+type Storage interface {
+	// DropDamaged removes content whose bytes don't match its digest, and reports whether it did.
+	DropDamaged(ctx context.Context, digest string) (bool, error)
+}
 
 // Registry is the registry of this site. A witness has none. It is safe for concurrent use.
 type Registry struct {
 	*registry.Client
-	Embedded     *registry.Embedded // nil unless the registry is embedded
+	Embedded     Storage // nil unless the registry is embedded
 	Headquarters bool
 	Store        naming.Store
 	// Stored returns what this site did last with a ref.

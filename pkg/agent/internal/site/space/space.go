@@ -18,12 +18,12 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/rules/notice"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 )
 
@@ -42,13 +42,21 @@ type Holds interface {
 	ReleaseExpendable(ctx context.Context, undo bool) error
 }
 
+// Reclaimer frees space in an embedded registry.
+type Reclaimer interface {
+	// Reclaim removes garbage and abandoned uploads now.
+	Reclaim(ctx context.Context, o registry.ReclaimOptions) error
+	// Reclaimable measures what could be removed, if the expendable tags were deleted.
+	Reclaimable(ctx context.Context, o registry.ReclaimOptions, expendable func(repo, tag string) bool) (registry.Reclaimable, error)
+}
+
 // Disk accounts for the space of one site. It is safe for concurrent use once its fields are set.
 type Disk struct {
 	Config   *config.Config
 	Env      *env.Env
 	Logger   *slog.Logger
-	Spool    *store.Spool       // nil without an agent: then only Rescue and Check work
-	Registry *registry.Embedded // nil unless the registry is embedded
+	Spool    *store.Spool // nil without an agent: then only Rescue and Check work
+	Registry Reclaimer    // nil unless the registry is embedded
 	Holds    Holds
 	// Resumable reports whether a delivery will continue an upload.
 	Resumable func(repo, id string) bool
