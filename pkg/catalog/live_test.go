@@ -49,9 +49,13 @@ func TestPromotedAt_SurvivesEveryChange(t *testing.T) {
 }
 
 // Replicas have caches of different ages, and must still hold the same deletions.
-func TestInUse_CacheAgrees(t *testing.T) {
+func TestInUse_CacheAgrees_Long(t *testing.T) {
 	answers := map[bool]int{}
-	for seed := range uint64(10) {
+	seeds := uint64(10)
+	if testing.Short() {
+		seeds = 3
+	}
+	for seed := range seeds {
 		w, old, restarted := newWorkload(seed), headquarters(9), headquarters(9)
 		for range 300 {
 			cmd := w.next(old.Snapshot())

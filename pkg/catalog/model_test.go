@@ -12,8 +12,8 @@ import (
 )
 
 var (
-	modelFirst = flag.Uint64("model.first", 0, "the seed of the first workload of TestModel")
-	modelSeeds = flag.Uint64("model.seeds", 100, "the number of workloads that TestModel runs")
+	modelFirst = flag.Uint64("model.first", 0, "the seed of the first workload of TestModel_Long")
+	modelSeeds = flag.Uint64("model.seeds", 100, "the number of workloads that TestModel_Long runs")
 )
 
 // model is the reference implementation of the rollout model in DESIGN.md. It keeps every layer of every ref, and
@@ -92,12 +92,16 @@ func (l modelLayer) names(r *catalogv1.Rollout, group string) bool {
 	return isBase && slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool { return l.names(r, g.Group) })
 }
 
-// TestModel compares what each group shows with the model, after every change of some random workloads.
-func TestModel(t *testing.T) {
+// TestModel_Long compares what each group shows with the model, after every change of some random workloads.
+func TestModel_Long(t *testing.T) {
 	t.Parallel()
 	groups := slices.Concat(workGroups, []string{lateGroup, "hq/never-in-a-plan"})
 	seen := map[string]int{}
-	for seed := *modelFirst; seed < *modelFirst+*modelSeeds; seed++ {
+	seeds := *modelSeeds
+	if testing.Short() {
+		seeds = min(seeds, 25)
+	}
+	for seed := *modelFirst; seed < *modelFirst+seeds; seed++ {
 		w, m := newWorkload(seed), headquarters(catalog.FeatureLevel)
 		want := model{stacks: map[catalog.Ref][]modelLayer{}, joined: map[string]bool{}}
 		var history []string
@@ -140,7 +144,7 @@ func TestModel(t *testing.T) {
 	}
 	for _, what := range []string{catalog.RolloutSucceeded, catalog.RolloutAborted, catalog.RolloutFailed, catalog.RolloutRolledBack,
 		"KIND_TAKEOVER", "KIND_FOLLOW_UP", "KIND_SHARED", "replaced true", "repetition that went back"} {
-		if seen[what] == 0 && *modelSeeds >= 100 {
+		if seen[what] == 0 && seeds >= 100 {
 			t.Errorf("the workloads had no %s: %v", what, seen)
 		}
 	}

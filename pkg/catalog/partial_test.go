@@ -17,7 +17,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-var partialSeeds = flag.Uint64("partial.seeds", 16, "seeds of TestPartial_KeepsWhatAFullCatalogKeeps")
+var partialSeeds = flag.Uint64("partial.seeds", 16, "seeds of TestPartial_KeepsWhatAFullCatalogKeeps_Long")
 
 // follower is a group at the current feature level, with the state that a parent has of its stream.
 type follower struct {
@@ -212,10 +212,14 @@ func lifeChanges(w *workload, snap *catalog.Snapshot) (changes []*catalogv1.Chan
 	return append(changes, &catalogv1.Change{Kind: &catalogv1.Change_Publish{Publish: p}})
 }
 
-// TestPartial_KeepsWhatAFullCatalogKeeps: whatever headquarters does, and however streams break, subscriptions change
+// TestPartial_KeepsWhatAFullCatalogKeeps_Long: whatever headquarters does, and however streams break, subscriptions change
 // and records are shed, a city that has caught up keeps the same tags as with a full catalog.
-func TestPartial_KeepsWhatAFullCatalogKeeps(t *testing.T) {
-	for seed := range *partialSeeds {
+func TestPartial_KeepsWhatAFullCatalogKeeps_Long(t *testing.T) {
+	seeds := *partialSeeds
+	if testing.Short() {
+		seeds = min(seeds, 4)
+	}
+	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { t.Parallel(); followAtRandom(t, newWorkload(seed)) })
 	}
 }

@@ -46,11 +46,15 @@ func TestLevel5_Replay(t *testing.T) {
 	}
 }
 
-// TestTypedReasons: level 6 decides as level 5 does, and its fields say what the texts say.
-func TestTypedReasons(t *testing.T) {
+// TestTypedReasons_Long: level 6 decides as level 5 does, and its fields say what the texts say.
+func TestTypedReasons_Long(t *testing.T) {
 	t.Parallel()
 	obstacles, reasons := map[catalogv1.Obstacle]int{}, 0
-	for seed := range uint64(20) {
+	seeds := uint64(20)
+	if testing.Short() {
+		seeds = 5
+	}
+	for seed := range seeds {
 		old := runWithObstacles(seed, 5)
 		for _, r := range runWithObstacles(seed, 6).Rollouts() {
 			for i, g := range r.Groups {

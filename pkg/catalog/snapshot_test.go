@@ -60,9 +60,12 @@ func TestSnapshot_RoundTrip(t *testing.T) {
 	}
 }
 
-func TestRestore_CutOrAltered(t *testing.T) {
+func TestRestore_CutOrAltered_Long(t *testing.T) {
 	data := snapshotBytes(t, promoting(t).Snapshot())
 	for n := range data {
+		if testing.Short() && n%7 != 0 {
+			continue
+		}
 		if _, err := catalog.Restore(bytes.NewReader(data[:n])); !errors.Is(err, catalog.ErrCorrupt) ||
 			!errors.Is(err, io.ErrUnexpectedEOF) {
 			t.Fatalf("cut at %d of %d: %v", n, len(data), err)

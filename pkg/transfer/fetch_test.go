@@ -89,14 +89,18 @@ func TestFetch_CutThroughChain(t *testing.T) {
 	}
 }
 
-func TestFetch_CutAtEveryBoundary(t *testing.T) {
+func TestFetch_CutAtEveryBoundary_Long(t *testing.T) {
 	b := newBlob(3, 9<<20+100)
 	seg := transfer.SegmentSize(int64(len(b.data)))
 	size := int64(len(b.data))
 	cuts := []int64{0, 1, piece - 1, piece, piece + 1, seg - 1, seg, seg + 1, 2*seg - 1, 2 * seg, size - 1,
 		size}
+	messageSizes := []int64{1000 * 33, piece, 1 << 20}
+	if testing.Short() {
+		messageSizes = messageSizes[:1]
+	}
 	for _, ok := range []bool{false, true} { // the stream ends with an error, or as if all were well
-		for _, msg := range []int64{1000 * 33, piece, 1 << 20} {
+		for _, msg := range messageSizes {
 			for _, cut := range cuts {
 				t.Run(fmt.Sprintf("ok=%v/msg=%d/cut=%d", ok, msg, cut), func(t *testing.T) {
 					f := newFabric(t)

@@ -240,7 +240,7 @@ func TestSlowLink_SmallBlobGoesFirst(t *testing.T) {
 }
 
 // A link that one connection can't fill gets more, unless they are refused. A short link keeps one.
-func TestLongLink(t *testing.T) {
+func TestLongLink_Long(t *testing.T) {
 	const long, short = 160 * time.Millisecond, 20 * time.Millisecond
 	for _, c := range []struct {
 		name        string
@@ -255,6 +255,9 @@ func TestLongLink(t *testing.T) {
 		{"satellite", 600 * time.Millisecond, slices.Repeat([]int64{10_000}, 8), 96 << 20, 4, 8},
 		{"one slow connection", long, append(slices.Repeat([]int64{20_000}, 7), 1000), 96 << 20, 4, 7},
 	} {
+		if testing.Short() && c.size > 16<<20 {
+			continue
+		}
 		synctest.Test(t, func(t *testing.T) {
 			rate := kbit(c.kbits[0])
 			s := newSlowTree(t, &link{rate: rate, delay: c.delay}, 1, c.size)
