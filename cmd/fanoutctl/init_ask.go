@@ -11,8 +11,8 @@ import (
 
 	"github.com/fanout-io/fanout/internal/install/discover"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 const (

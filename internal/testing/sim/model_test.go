@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
 

@@ -8,9 +8,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fanout-io/fanout/internal/names/rename"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/harbor/rules"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // TestSelect_Patterns: a rule's patterns are translated from the names of the registry that sends.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // Some registries do not accept this content. The client must recognise their refusals.

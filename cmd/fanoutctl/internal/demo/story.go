@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/states"
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 

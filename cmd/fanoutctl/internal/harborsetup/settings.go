@@ -15,9 +15,9 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/yamledit"
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // setting is a key of the agent's configuration, as it is and as it should be.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/rename"
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // Setup tells "fanoutctl node check" what a node's other files should achieve. It is one of the files, so the check needs

@@ -19,8 +19,8 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
 	"github.com/fanout-io/fanout/internal/probe"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/identity"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
 	"github.com/fanout-io/fanout/internal/probe"
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 

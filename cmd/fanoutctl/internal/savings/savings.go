@@ -15,8 +15,8 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
 	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/view"
 )
 

@@ -17,8 +17,8 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/delta/layerdelta"
 	"github.com/fanout-io/fanout/internal/names/pasted"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/text/wording"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // maxConfig bounds the configs that are read.

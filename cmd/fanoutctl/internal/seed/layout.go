@@ -26,7 +26,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/internal/names/digests"
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 )

@@ -20,7 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 	"github.com/fanout-io/fanout/pkg/view"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"

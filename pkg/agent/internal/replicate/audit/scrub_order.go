@@ -10,7 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/lru"
 	"github.com/fanout-io/fanout/internal/names/digests"
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // The scrub takes one repository at a time, in the order of the hashes of their names, so the catalog is its index. A

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"sync"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // errNotStarted means that a move was prepared, and another one of its set failed before.

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // race runs n moves. Each prepares for a time of its own, then changes its tag, unless it is to fail. It returns how

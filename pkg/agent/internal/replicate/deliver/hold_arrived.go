@@ -5,10 +5,10 @@ import (
 	"errors"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // A registry collects blobs that no manifest names, and Harbor does so after two hours. So a delivery holds what has arrived

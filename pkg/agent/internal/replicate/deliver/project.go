@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // A team's project is created with its first image, even a staged one, so that a promotion can check its quota. But a hold

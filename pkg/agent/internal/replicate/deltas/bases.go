@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 

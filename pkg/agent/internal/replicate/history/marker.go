@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // Each registry has a marker: a tag that shows a counter. This site raises it after it has changed something

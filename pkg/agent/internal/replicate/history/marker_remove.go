@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // A new marker leaves the one before without a tag. Its digest follows from its counter, so no list is needed to

@@ -10,12 +10,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/parttest"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // TestReportFailure_Log: the log has the full text of an unexplained error, since users are told to report

@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // TestAnnouncedChecks: the registry is asked again after growing waits, for about a minute. The checks end when a

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // maxDatedConfig bounds the size of a configuration that is read for its date.

@@ -11,8 +11,8 @@ import (
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 var (

@@ -9,7 +9,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 

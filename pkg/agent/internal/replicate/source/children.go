@@ -3,7 +3,7 @@ package source
 import (
 	"slices"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // Manifests returns the digest of an image, followed by those of the manifests under it. It reads only the store, so

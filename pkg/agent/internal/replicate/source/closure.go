@@ -8,8 +8,8 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // Closure has the digests under a root, and the root itself. The value is true for manifests. Foreign layers

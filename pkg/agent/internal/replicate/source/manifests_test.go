@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/parttest"
 	"github.com/fanout-io/fanout/pkg/config"
-	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )

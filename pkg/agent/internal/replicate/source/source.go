@@ -12,7 +12,7 @@ import (
 	"context"
 	"io"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 

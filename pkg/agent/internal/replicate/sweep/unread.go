@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // unreadError lists what a sweep could not read of a registry that answers. Everything else was read.

@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/names/pasted"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // inUseError lists the refs and images that still need a manifest of the purged image.

@@ -8,8 +8,8 @@ import (
 	"sync"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // A power cut can leave a registry with a file that is empty or cut. The registry still answers that it has the blob,

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // An image that has not arrived, or whose tag waits, has no manifest in the registry. So its private hold is a manifest of

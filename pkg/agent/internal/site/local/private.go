@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // privateMemory is how long it is remembered whether the registry allows private holds.

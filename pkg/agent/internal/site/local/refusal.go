@@ -6,9 +6,9 @@ import (
 	"regexp"
 	"slices"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // attestationLayer marks the entries of an index that describe a build. Clients don't pull them with the image.

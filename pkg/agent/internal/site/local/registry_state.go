@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // CheckEvery is the time between two checks of a registry that answers. It also bounds one check.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // listMemory is how long a Releaser trusts its list. Another member may put holds into a shared storage.

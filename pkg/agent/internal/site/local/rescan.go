@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // A Harbor project that scans on push starts a new scan a moment after each put of a manifest. If the project also

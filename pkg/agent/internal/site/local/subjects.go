@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"github.com/fanout-io/fanout/internal/names/digests"
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/store"
 )
 

@@ -5,9 +5,9 @@ import (
 	"maps"
 	"strings"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // blobsOf returns the sizes of an image's blobs. It is empty unless the manifests are in the cache.

@@ -3,8 +3,8 @@ package refs
 import (
 	"testing"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // A ref waits behind the one that needs the least space, until that one is pushed again with a larger image.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // sacrifice is what a site gives up for an image. It never includes an image that a tag, a pin or a rollout needs.

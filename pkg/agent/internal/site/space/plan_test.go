@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 func TestChoose(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"io/fs"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
-	"github.com/fanout-io/fanout/pkg/registry"
+	"github.com/fanout-io/fanout/internal/registry"
 )
 
 // These fixes replace that of a cause at some sites, or for some errors.

@@ -6,9 +6,9 @@ import (
 	"sync"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // maxToCreate bounds the names in one piece of advice.

@@ -7,12 +7,12 @@ import (
 	"strings"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // checkPulls names the refs that a rule of the registry refuses to serve. It returns nothing if there are none.

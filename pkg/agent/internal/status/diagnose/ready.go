@@ -10,10 +10,10 @@ import (
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // readyTimeout bounds the checks of readiness. The root waits a little longer for them.

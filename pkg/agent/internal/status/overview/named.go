@@ -8,8 +8,8 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/catalog"
-	"github.com/fanout-io/fanout/pkg/registry"
 )
 
 // ParseRef parses a ref that a user named. REPOSITORY@DIGEST is the ref of a pin.
