@@ -339,7 +339,7 @@ func reasonOf(n ast.Node) ast.Expr {
 	switch fn := strings.ToLower(types.ExprString(call.Fun)); {
 	case strings.HasSuffix(fn, ".normal"), strings.HasSuffix(fn, ".warning"), strings.HasSuffix(fn, ".reporterror"):
 		return call.Args[0]
-	case strings.HasSuffix(fn, ".events.add"):
+	case strings.HasSuffix(fn, ".events.add"), strings.HasSuffix(fn, ".events.addsentence"):
 		return call.Args[1]
 	}
 	return nil

@@ -34,8 +34,8 @@ func TestProblems_ProvinceHidesItsCities(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "gd-b", group: "hq/gd"},
 			spec{name: "gz", group: "hq/gd/gz"}, spec{name: "sz", group: "hq/gd/sz"})
 		hq := sites["hq"]
-		hq.treeSays("gz", "synced")
-		hq.treeSays("sz", "synced")
+		hq.waitSiteState("gz", "synced")
+		hq.waitSiteState("sz", "synced")
 		sites["gz"].kill()
 		time.Sleep(10 * time.Minute)
 		sites["gd-a"].kill()
@@ -52,7 +52,7 @@ func TestProblems_NewLeaderAwaitsReports(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd"})
 		hq := sites["hq"]
-		hq.treeSays("gd", "synced")
+		hq.waitSiteState("gd", "synced")
 		time.Sleep(time.Minute) // headquarters stores the sites of the group
 		hq.stop()
 		sites["gd"].stop()
@@ -80,7 +80,7 @@ func TestProblems_SiteStaysBehind(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		var d disk
 		hq, city := d.startPair(t)
-		hq.treeSays("c", "synced")
+		hq.waitSiteState("c", "synced")
 		hq.linkTo(city).Cut()
 		hq.push("app/web:1", image(1<<10, 1))
 		time.Sleep(5 * time.Minute)
