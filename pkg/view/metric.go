@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -41,9 +42,6 @@ func (a GateAnswer) judged() string {
 	return text + ")"
 }
 
-// cameAt reports whether the answer is that of the attempt at a time.
-func (a GateAnswer) cameAt(t *time.Time) bool { return a.At != nil && t != nil && a.At.Equal(*t) }
-
 // metricOf returns nil for a check without conditions. g is nil before the rollout gets to the gate.
 func metricOf(c *catalogv1.Check, g *catalogv1.RolloutGate) *GateMetric {
 	if !catalog.Conditional(c) || c.GetBaseline() == catalog.BaselineMeasure {
@@ -75,12 +73,12 @@ func (m *GateMetric) conditions() string {
 }
 
 // progress returns how many answers the gate has, and those that are not in the detail of the last attempt.
-func (m *GateMetric) progress(lastAttempt *time.Time) string {
+func (m *GateMetric) progress(detail string) string {
 	if m == nil {
 		return ""
 	}
 	answers := m.Answers
-	if n := len(answers); n > 0 && answers[n-1].cameAt(lastAttempt) {
+	if n := len(answers); n > 0 && strings.HasPrefix(detail, reasons.GateResult(answers[n-1].Value)) {
 		answers = answers[:n-1]
 	}
 	text := ""

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/pkg/view"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -29,6 +30,26 @@ func TestRollout_Metric(t *testing.T) {
 		"waiting, called 4 times, 2 of 5 answers, earlier: 12 (bad); 3 (undecided), last response: result 1, baseline 2, 28m30s left"
 	if text := strings.Join(strings.Fields(doc.Text(view.Style{})), " "); !strings.Contains(text, want) {
 		t.Errorf("not in the text: %s\n%s", want, text)
+	}
+}
+
+// TestRollout_MetricTimedOut: a gate that changed after its last answer shows that answer exactly once.
+func TestRollout_MetricTimedOut(t *testing.T) {
+	t.Parallel()
+	for detail, want := range map[string]string{
+		"result 3":   "called 2 times, last response: result 3",
+		"status 503": "called 2 times, earlier: 3 (undecided), last response: status 503",
+	} {
+		doc := shown(func(r *catalogv1.Rollout) {
+			r.Plan.Waves[1].After[0].GetCheck().SuccessCondition = "result[0] < 1"
+			r.Waves[1].Gates = []*catalogv1.RolloutGate{{
+				After: true, Result: "failed", Attempts: 2, Detail: detail, At: timestamppb.New(r.Started.AsTime().Add(time.Minute)),
+				Answers: []*catalogv1.GateAnswer{{Value: "3", At: r.Started}},
+			}}
+		})
+		if text := strings.Join(strings.Fields(doc.Text(view.Style{})), " "); !strings.Contains(text, want) {
+			t.Errorf("not in the text: %s\n%s", want, text)
+		}
 	}
 }
 

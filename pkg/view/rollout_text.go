@@ -384,7 +384,7 @@ func (g RolloutGate) text() string {
 	if g.Attempts > 0 {
 		what += ", called " + Times(g.Attempts)
 	}
-	what += g.Metric.progress(g.At)
+	what += g.Metric.progress(g.Detail)
 	if g.Detail != "" {
 		what += ", last response: " + g.Detail
 		if g.TookSeconds > 0 && g.Metric == nil { // an answer matters, not its delay

@@ -12,6 +12,10 @@ func RegistryDown(site string) *sentence.Sentence {
 	return sentence.New("registry-down", "the registry of %s is down or read-only", site)
 }
 
+// GateResult is how the detail of a gate begins if its last attempt got a value. The catalog stores no other sign of
+// that: the time of a gate also changes when it times out or is resumed.
+func GateResult(value string) string { return "result " + value }
+
 // Possible returns the reasons that a rollout may have stored, for sentence.Stored. masters are the sites of headquarters.
 func Possible(masters []string) (all []*sentence.Sentence) {
 	for _, site := range masters {

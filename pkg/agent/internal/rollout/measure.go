@@ -17,6 +17,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/rules/condition"
+	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -48,7 +49,7 @@ func measure(
 		return nil, err.Error()
 	}
 	answer = &catalogv1.GateAnswer{Value: condition.Seen(now, given(success, failure)...)}
-	detail = "result " + answer.Value
+	detail = reasons.GateResult(answer.Value)
 	var earlier any
 	if success.Baseline() || failure.Baseline() {
 		var then condition.Answer
