@@ -4,8 +4,8 @@ import "strings"
 
 // reasonOfItsOwn returns the reason of a group without that of a member. Older agents send only the whole text.
 func (g Group) reasonOfItsOwn() string {
-	if g.OwnReason != nil {
-		return *g.OwnReason
+	if g.ownReason != nil {
+		return *g.ownReason
 	}
 	for _, m := range g.Members {
 		if rest, ok := strings.CutSuffix(g.Reason, m.Reason); ok && m.Reason != "" {

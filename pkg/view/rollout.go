@@ -165,10 +165,10 @@ type RolloutGate struct {
 	At             *time.Time `json:"at,omitempty"`
 	// Metric is set for checks with conditions.
 	Metric *GateMetric `json:"metric,omitempty"`
-	// Baseline is the value that a gate of that kind has measured.
-	Baseline string `json:"baseline,omitempty"`
 	// Skipped is why a person continued without the check.
 	Skipped string `json:"skipped,omitempty"`
+
+	baseline string // the value that a gate of that kind has measured
 }
 
 // RolloutSite is one ref at one site: one line of the delivery receipt.
@@ -478,7 +478,7 @@ func gatesOf(r *catalogv1.Rollout, w *catalogv1.RolloutWave, plan []*catalogv1.G
 				g.Metric = metricOf(p.GetCheck(), x)
 				g.Skipped = x.GetSkipped()
 				if answers := x.GetAnswers(); g.Kind == "baseline" && len(answers) > 0 {
-					g.Baseline = answers[len(answers)-1].GetValue()
+					g.baseline = answers[len(answers)-1].GetValue()
 				}
 			}
 		}

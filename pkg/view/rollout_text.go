@@ -378,7 +378,7 @@ func (g RolloutGate) text() string {
 		return what + ": skipped by " + cmp.Or(g.By, "an unknown user") + ": " + g.Skipped
 	}
 	if g.Kind == "baseline" && g.Result == catalog.GatePassed {
-		return what + ": " + cmp.Or(g.Baseline, g.Detail)
+		return what + ": " + cmp.Or(g.baseline, g.Detail)
 	}
 	what += ": " + g.Result
 	if g.Attempts > 0 {

@@ -61,8 +61,9 @@ type Group struct {
 	LostTags      []lostTags     `json:"lostTags,omitempty"`
 	// Sentences are the texts above, for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
-	// OwnReason is Reason without that of a member, for the table; nil from older agents.
-	OwnReason *string `json:"-"`
+
+	// ownReason is Reason without that of a member, for the table; nil from older agents.
+	ownReason *string
 }
 
 // GroupFreeze is the active freeze of a Group.
@@ -176,7 +177,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 		doc := Group{
 			Group: g.GetGroup(), Parent: g.GetParent(), Tier: g.GetTier(), Root: g.GetRoot(), Term: g.GetTerm(), State: g.GetState(),
 			Revision: g.GetRevision(), Lag: g.GetLag(), LagSeconds: finite(g.GetLagSeconds()),
-			Reason: g.GetReason(), OwnReason: g.OwnReason, Carrier: g.GetCarrier(),
+			Reason: g.GetReason(), ownReason: g.OwnReason, Carrier: g.GetCarrier(),
 			Labels: g.GetLabels(), LastContact: moment(g.GetLastContact()), Members: []Member{},
 			Worst: g.GetWorst(), WorstAt: g.GetWorstAt(), BytesLeft: g.GetBytesLeft(),
 			EtaSeconds: finite(g.GetEtaSeconds()), DetachedSince: moment(g.GetDetachedSince()),
