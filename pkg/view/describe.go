@@ -42,6 +42,8 @@ type Describe struct {
 	Platforms  []string `json:"platforms,omitempty"`
 	// Settings are those of a group that headquarters can set.
 	Settings []groupSetting `json:"settings,omitempty"`
+
+	sharedRegistries []string // one line for each registry that several members use
 }
 
 // groupSetting is one key of a group's settings.
@@ -114,6 +116,7 @@ func DescribeOf(r *adminv1.DescribeResponse) Describe {
 	}
 	if g := r.GetGroup(); g != nil {
 		d.Group = &(*groups([]*adminv1.TreeGroup{g}))[0]
+		d.sharedRegistries = sharedRegistriesOf(g)
 	}
 	switch r.GetKind() {
 	case "group":

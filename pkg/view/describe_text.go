@@ -11,6 +11,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // described writes lines with a name and a value, and sections with a heading.
@@ -93,7 +94,7 @@ func (d Describe) writeGroup(b *described) {
 	b.line("Root", cmp.Or(g.Root, "unknown"))
 	b.line("Term", nonzero(g.Term))
 	b.line("Carrier", g.Carrier)
-	for _, members := range g.sharedRegistries() {
+	for _, members := range d.sharedRegistries {
 		b.line("Shared registry", members)
 	}
 	switch {
@@ -168,13 +169,13 @@ func (d Describe) writeSettings(b *described) {
 	}
 }
 
-// sharedRegistries names the members of each registry that several of them use.
-func (g Group) sharedRegistries() (lines []string) {
-	for _, m := range g.Members {
-		if m.SharesRegistryWith == "" {
+// sharedRegistriesOf names the members of each registry that several of them use.
+func sharedRegistriesOf(g *adminv1.TreeGroup) (lines []string) {
+	for _, m := range g.GetMembers() {
+		if len(m.GetSharesRegistryWith()) == 0 {
 			continue
 		}
-		sites := append(strings.Split(m.SharesRegistryWith, ", "), m.Site)
+		sites := append([]string{m.GetSite()}, m.GetSharesRegistryWith()...)
 		slices.Sort(sites)
 		if line := strings.Join(sites, ", "); !slices.Contains(lines, line) {
 			lines = append(lines, line)
