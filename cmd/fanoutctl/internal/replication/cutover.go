@@ -72,8 +72,8 @@ func (m Migration) takeOver(ctx context.Context, s *state, all changes) (docs []
 	for _, c := range all {
 		doc := c.document()
 		doc.Masters, doc.Ended = s.masters(c.rule), s.leftOver(c.rule)
-		doc.Waiting, err = m.waitForSites(ctx, c.affected, func(site view.Member) bool {
-			return !inShadowMode(site) || slices.Contains(takenOver(site), c.name)
+		doc.Waiting, err = m.waitForSites(ctx, c.affected, func(site member) bool {
+			return !inShadowMode(site) || slices.Contains(site.takeovers, c.name)
 		})
 		if err != nil {
 			return nil, err
@@ -125,8 +125,8 @@ func (m Migration) giveBack(ctx context.Context, s *state, all changes) (waiting
 	}
 	waiting = map[*change][]string{}
 	for _, c := range all {
-		waiting[c], err = m.waitForSites(ctx, c.affected, func(site view.Member) bool {
-			return !slices.ContainsFunc(takenOver(site), func(name string) bool { return slices.Contains(c.ends, name) })
+		waiting[c], err = m.waitForSites(ctx, c.affected, func(site member) bool {
+			return !slices.ContainsFunc(site.takeovers, func(name string) bool { return slices.Contains(c.ends, name) })
 		})
 		if err != nil {
 			return nil, err
@@ -231,7 +231,7 @@ func (m Migration) mayWrite(ctx context.Context, x rule) (bool, error) {
 }
 
 // waitForSites waits until each of some sites is ready or can't be reached. It returns the latter.
-func (m Migration) waitForSites(ctx context.Context, sites []string, ready func(view.Member) bool) ([]string, error) {
+func (m Migration) waitForSites(ctx context.Context, sites []string, ready func(member) bool) ([]string, error) {
 	for {
 		tree, err := m.Fabric.Tree(ctx)
 		if err != nil {

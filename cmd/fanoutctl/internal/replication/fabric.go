@@ -16,22 +16,24 @@ import (
 type fabric struct {
 	asOf    *time.Time
 	groups  []view.Group
-	members []view.Member            // of all groups
+	members []member            // of all groups
 	below   map[string]bool          // the sites below headquarters
 	names   map[string][]rename.Rule // registry.names by site
+}
+
+// member is a site of the tree.
+type member struct {
+	view.Member
+	takeovers []string // the names of those that it reports
 }
 
 func fabricOf(r *adminv1.TreeResponse) fabric {
 	tree := view.TreeOf(r)
 	f := fabric{asOf: tree.AsOf, groups: tree.Groups, below: map[string]bool{}, names: map[string][]rename.Rule{}}
-	for _, g := range f.groups {
-		f.members = append(f.members, g.Members...)
-		for _, m := range g.Members {
-			f.below[m.Site] = f.below[m.Site] || isBelow(g)
-		}
-	}
-	for _, g := range r.GetGroups() {
-		for _, m := range g.GetMembers() {
+	for i, g := range f.groups {
+		for j, m := range r.GetGroups()[i].GetMembers() { // TreeOf keeps the order
+			f.members = append(f.members, member{Member: g.Members[j], takeovers: m.GetShadow().GetTakenOver()})
+			f.below[m.GetSite()] = f.below[m.GetSite()] || isBelow(g)
 			for _, n := range m.GetRegistryNames() {
 				f.names[m.GetSite()] = append(f.names[m.GetSite()], rename.Rule{Match: n.GetMatch(), As: n.GetAs()})
 			}
@@ -43,26 +45,18 @@ func fabricOf(r *adminv1.TreeResponse) fabric {
 // isBelow reports whether a group is below headquarters.
 func isBelow(g view.Group) bool { return strings.Contains(g.Group, "/") }
 
-func inShadowMode(m view.Member) bool { return m.Mode != "" }
+func inShadowMode(m member) bool { return m.Mode != "" }
 
-func unreachable(m view.Member) bool { return states.Site(m.State) == states.Unreachable }
-
-// takenOver returns the names of the takeovers that a site reports.
-func takenOver(m view.Member) []string {
-	if m.TakenOver == "" {
-		return nil
-	}
-	return strings.Split(m.TakenOver, ", ")
-}
+func unreachable(m member) bool { return states.Site(m.State) == states.Unreachable }
 
 // at returns the members with some names, in the order of the tree.
-func (f fabric) at(sites []string) []view.Member {
-	return filter(f.members, func(m view.Member) bool { return slices.Contains(sites, m.Site) })
+func (f fabric) at(sites []string) []member {
+	return filter(f.members, func(m member) bool { return slices.Contains(sites, m.Site) })
 }
 
 // watching returns the sites that have a registry and are in shadow mode.
-func (f fabric) watching() []view.Member {
-	return filter(f.members, func(m view.Member) bool { return inShadowMode(m) && m.RegistryType != "none" })
+func (f fabric) watching() []member {
+	return filter(f.members, func(m member) bool { return inShadowMode(m) && m.RegistryType != "none" })
 }
 
 // live returns those of some sites that have a registry and are not in shadow mode.
@@ -77,7 +71,7 @@ func (f fabric) live(sites []string) (live []string) {
 
 // sitesAt returns the sites beside a registry of Harbor. It returns none if several registries may be meant.
 func (f fabric) sitesAt(r harbor.Registry) (sites []string) {
-	found := filter(f.members, func(m view.Member) bool { return r.MayBeAt(m.Registry) })
+	found := filter(f.members, func(m member) bool { return r.MayBeAt(m.Registry) })
 	for _, m := range found {
 		if cleanURL(m.Registry) != cleanURL(found[0].Registry) {
 			return nil

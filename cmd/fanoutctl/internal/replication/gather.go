@@ -104,8 +104,8 @@ func (m Migration) firstTagged(ctx context.Context, repositories []string) (foun
 // observe returns what the sites lack, and the runs of the rules since a time.
 func (m Migration) observe(ctx context.Context, s *state, since time.Time) (o observation, err error) {
 	var sites []string
-	for _, member := range s.fabric.watching() {
-		sites = append(sites, member.Site)
+	for _, site := range s.fabric.watching() {
+		sites = append(sites, site.Site)
 	}
 	for _, x := range s.rules {
 		sites = append(sites, x.sites...)

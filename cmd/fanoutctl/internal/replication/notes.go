@@ -13,7 +13,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/harbor/rules"
-	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -81,7 +80,7 @@ func (r *review) checkSites() {
 }
 
 // doubt returns why the report of a site can't be relied on, or "" if it can.
-func doubt(m view.Member) string {
+func doubt(m member) string {
 	switch states.Site(m.State) {
 	case states.Unreachable:
 		since := ""
@@ -284,7 +283,7 @@ func (r *review) checkBoth() {
 
 // checkHolds notes that the rule copies the tags by which fanout keeps content in the registry that sends.
 func (r *review) checkHolds() {
-	holds := func(m view.Member) bool { return !inShadowMode(m) || m.TakenOver != "" }
+	holds := func(m member) bool { return !inShadowMode(m) || len(m.takeovers) > 0 }
 	x := r.rule
 	if x.enabled() && x.Tag(registry.HoldPrefix+"0123456789ab") && slices.ContainsFunc(r.fabric.at(x.from), holds) {
 		r.note("the rule also copies the tags %s*, by which fanout keeps deleted images for some days. "+

@@ -8,7 +8,6 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/harbor"
-	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // Request names the rules that are replaced or given back together.
@@ -211,8 +210,8 @@ func (s *state) takeoversFor(c *change) (names, sites []string) {
 
 // reportedBy returns the takeovers for the rule that a site reports. A name without a host may be that of
 // another Harbor's rule, so it only counts at the rule's own sites.
-func (c *change) reportedBy(m view.Member) []string {
-	return filter(takenOver(m), func(name string) bool {
+func (c *change) reportedBy(m member) []string {
+	return filter(m.takeovers, func(name string) bool {
 		return name == c.name || name == c.policy.Name && slices.Contains(c.affected, m.Site)
 	})
 }
@@ -228,7 +227,7 @@ func (s *state) disabledByPerson(c *change) bool {
 	}
 	// Without a note, fanout has disabled the rule if sites deliver in its place, and it was not created again.
 	older := func(t takeover) bool { return t.of(c.rule) && !t.at.IsZero() && c.policy.Created.After(t.at) }
-	delivers := func(m view.Member) bool { return len(c.reportedBy(m)) > 0 }
+	delivers := func(m member) bool { return len(c.reportedBy(m)) > 0 }
 	return slices.ContainsFunc(s.takeovers, older) || !slices.ContainsFunc(s.fabric.members, delivers)
 }
 

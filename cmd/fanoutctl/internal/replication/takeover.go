@@ -10,7 +10,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/harbor/rules"
 	"github.com/fanout-io/fanout/pkg/plan"
-	"github.com/fanout-io/fanout/pkg/view"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -27,7 +26,7 @@ type takeover struct {
 
 // takeoversOf returns the takeovers in the access table, and those that only sites report. Not every user may
 // see the whole table, and a site needs a moment to stop.
-func takeoversOf(table *catalogv1.Access, members []view.Member) (all []takeover) {
+func takeoversOf(table *catalogv1.Access, members []member) (all []takeover) {
 	find := func(name string) *takeover {
 		i := slices.IndexFunc(all, func(t takeover) bool { return t.name == name })
 		if i < 0 {
@@ -51,7 +50,7 @@ func takeoversOf(table *catalogv1.Access, members []view.Member) (all []takeover
 		if unreachable(m) {
 			continue
 		}
-		for _, name := range takenOver(m) {
+		for _, name := range m.takeovers {
 			if t := find(name); len(t.repositories) == 0 {
 				t.sites = append(t.sites, m.Site)
 			}
