@@ -125,7 +125,7 @@ func TestWatch(t *testing.T) {
 		t.Fatalf("%+v", m)
 	}
 	var g view.Group
-	if err := json.Unmarshal(m.Set["hq/gd"], &g); err != nil || cmp.Diff(view.TreeOf(f.tree).Groups[1], g) != "" {
+	if err := json.Unmarshal(m.Set["hq/gd"], &g); err != nil || cmp.Diff(view.TreeOf(f.tree).Groups[1], g, cmp.AllowUnexported(g)) != "" {
 		t.Errorf("%v: %+v", err, g)
 	}
 	// Only changes are sent. A newer contact alone is not a change.
