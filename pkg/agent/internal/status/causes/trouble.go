@@ -8,6 +8,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/internal/text/wording"
 )
 
 // New returns a problem with a cause, one sentence about it, and what a person does. Both sentences may be nil.
@@ -52,7 +53,7 @@ func Reason(p *treev1.PendingRef) *sentence.Sentence {
 	if reason := ReasonField(p); sentence.Translatable(reason) {
 		return reason
 	}
-	return sentence.Quote(shortReason(p.GetReason()))
+	return sentence.Quote(wording.FirstLine(p.GetReason()))
 }
 
 // PendingProblem returns the problem of a pending ref, with the error itself, or nil.
