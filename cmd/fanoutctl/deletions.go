@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -94,6 +95,8 @@ the repositories left its subscription. Tags that were pushed at its sites stay.
 			what := "deleted at every site"
 			if r.GetGroup() != "" && len(refs) > 0 {
 				what = "removed at " + r.GetGroup()
+				fmt.Fprintln(a.stderr, "Warning: the images can still be pulled by their digests until the registries collect them, and no\n"+
+					"purge will report that. If one has leaked, let the group get the repository again until the purge is done.")
 			} else if r.GetGroup() != "" {
 				what = "will be removed at " + r.GetGroup()
 			}

@@ -183,19 +183,23 @@ func TestLeftovers_OfflineCity(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
 		sites := start(t, spec{name: "hq", group: "hq"},
 			spec{name: "never", group: "hq/never", extra: "subscribe: {repositories: ['prod/**'], tags: {exclude: [live]}}\n"},
-			spec{name: "once", group: "hq/once"})
+			spec{name: "once", group: "hq/once", extra: "subscribe: {repositories: ['prod/**', 'tools/**']}\n"})
 		hq := sites["hq"]
+		hq.push("other/app:1", image(100, 1))
 		leaked := hq.push("tools/agent:1", image(100, 1))
 		sites["once"].waitServes("tools/agent:1", leaked)
 		release, _ := releaseTwice(hq)
 		hq.applyGroups(false, "{groups: [hq/once], subscribe: {exclude: ['tools/**']}}")
 		hq.waitRefStatus("tools/agent:1", "once", leftoverIs(leaked))
+		time.Sleep(time.Minute)
 		sites["never"].kill()
 		sites["once"].kill()
 		hq.kill()
 		hq.start()
 
 		hq.purge("tools/agent:1")
+		hq.purge("other/app:1")
+		hq.waitRefStatus("other/app:1", "once", leftoverIs(""))
 		hq.waitRefStatus("tools/agent:1", "never", leftoverIs(""))
 		hq.waitRefStatus("tools/agent:1", "once", purgeIs(view.PurgeWaits))
 		release.steer("rollback")

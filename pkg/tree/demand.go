@@ -112,7 +112,7 @@ func (l *leadership) admit(ctx context.Context, h *treev1.Hello) error {
 		(v.GetRepositories() != nil || v.GetExclude() != nil) {
 		g.Demand = known.GetDemand() // a new group may not know its subscription yet, so its report counts
 	}
-	g.MayHaveLeftovers = l.mayHaveLeftovers(known, g)
+	g.Leftovers = l.leftoversOf(known, g)
 	changes, refusal := l.makeSpace(snap, g)
 	switch {
 	case refusal == nil && !proto.Equal(known, g):
@@ -169,7 +169,7 @@ func (l *leadership) groupChanges(snap *catalog.Snapshot, limit int) (changes []
 			// The child attaches again with the new demand, and gets the refusal then.
 			g.Demand = known.GetDemand()
 		}
-		g.MayHaveLeftovers = l.mayHaveLeftovers(known, g)
+		g.Leftovers = l.leftoversOf(known, g)
 		if proto.Equal(known, g) {
 			continue
 		}
@@ -256,7 +256,9 @@ func (l *leadership) awaySince(group string) (since time.Time, away bool) {
 
 func withoutDemand(g *catalogv1.Group) *catalogv1.Change {
 	g = proto.CloneOf(g)
-	g.MayHaveLeftovers = g.MayHaveLeftovers || len(g.Sites) > 0
+	if len(g.Sites) > 0 {
+		g.Leftovers = catalog.Union(g.Leftovers, g.Demand)
+	}
 	g.Demand = nil
 	return setGroup(g)
 }

@@ -9,20 +9,39 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
-// mayHaveLeftovers returns the value of that field for a group that replaces the stored one. Reports are lost in an
-// election. Without this field, every site that is switched off might then serve any image.
-func (l *leadership) mayHaveLeftovers(stored, g *catalogv1.Group) bool {
-	suspected := stored.GetMayHaveLeftovers() || wantsLess(stored, g)
+// maxLeftoverPatterns is the size above which the stored leftovers of a group stand for all repositories.
+const maxLeftoverPatterns = 256
+
+// leftoversOf returns the value of that field for a group that replaces the stored one. Reports are lost in an election.
+// Without this field, every site that is switched off might then serve any image.
+func (l *leadership) leftoversOf(stored, g *catalogv1.Group) *catalogv1.Scope {
+	var repositories []string
+	var suspected *catalogv1.Scope
 	for _, site := range g.GetSites() {
-		if site.GetRegistryType() == "none" {
-			continue
-		}
 		h := l.table.ReadSite(site.GetSite())
-		if len(h.GetLeftovers().GetTags()) > 0 || suspected && !hasSearched(h, g) {
-			return true
+		repositories = append(repositories, h.GetLeftovers().GetUnlisted()...)
+		for _, tag := range h.GetLeftovers().GetTags() {
+			repositories = append(repositories, tag.GetRepository())
+		}
+		if site.GetRegistryType() != "none" && !hasSearched(h, g) {
+			suspected = stored.GetLeftovers()
+			if wantsLess(stored, g) {
+				suspected = catalog.Union(suspected, stored.GetDemand())
+			}
 		}
 	}
-	return false
+	reported := &catalogv1.Scope{}
+	for _, repository := range repositories {
+		reported.AnyOf = append(reported.AnyOf, &catalogv1.Subscription{Repositories: []string{repository}})
+	}
+	switch all := catalog.Union(suspected, reported); {
+	case len(all.GetAnyOf()) == 0:
+		return nil
+	case catalog.Patterns(all) > maxLeftoverPatterns || catalog.ValidateScope(all) != nil:
+		return &catalogv1.Scope{AnyOf: []*catalogv1.Subscription{{Repositories: []string{"**"}}}}
+	default:
+		return all
+	}
 }
 
 // wantsLess reports whether a group's new demand or subscribe.tags may leave out tags that it has wanted before.

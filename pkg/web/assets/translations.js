@@ -456,7 +456,7 @@ export const translations = {
   "leftover-unreported": ["该站点不接收此仓库，但尚未报告是否仍有其标签"],
   "leftover-dropped": ["{0} 不再接收 {1}"],
   "leftover-unkept": ["{0} 不再保留此标签"],
-  "fix-leftover-dropped": ["让该组重新接收此仓库，或删除它在该组的标签：fanoutctl deletions allow --group {0} {1}"],
+  "fix-leftover-dropped": ["让该组重新接收此仓库；或将其移出该组的订阅，再删除它在该组的标签：fanoutctl deletions allow --group {0} {1}"],
   "fix-leftover-purged": ["让该组重新接收此仓库，直到清除完成"],
   "fix-leftover-unkept": ["该组未冻结且替代它的镜像到达后，站点会删除此标签"],
   "fix-unsubscribed": ["在 {1} 的 Group 文档中把 {0} 加入 subscribe.repositories；若其 Agent 的配置文件设置了该项，则修改配置文件并重启 Agent"],

@@ -30,7 +30,7 @@ const (
 func knowsLeftovers(h *treev1.SiteHealth, record *catalogv1.Record, g Group) bool {
 	report := h.GetLeftovers()
 	switch {
-	case g.Unsubscribed != NotKept && !g.Stored.GetMayHaveLeftovers():
+	case g.Unsubscribed != NotKept && !catalog.MatchScope(g.Stored.GetLeftovers(), record.GetRepository()):
 		return true
 	case !HasReported(h):
 		return false
@@ -101,8 +101,8 @@ func (v Verdict) LeftoverProblem() *treev1.Trouble {
 // droppedProblem describes a leftover in a repository that a group no longer gets.
 func droppedProblem(group string, record *catalogv1.Record, tag, digest string) *treev1.Trouble {
 	repo := record.GetRepository()
-	fix := sentence.New("fix-leftover-dropped", "let the group get the repository again, or remove its tags there: "+
-		"fanoutctl deletions allow --group %s %s", group, repo)
+	fix := sentence.New("fix-leftover-dropped", "let the group get the repository again; or leave it out of its "+
+		"subscription, and remove its tags there: fanoutctl deletions allow --group %s %s", group, repo)
 	if catalog.IsPurge(record) { // without its tag, the image could still be pulled by its digest
 		fix = sentence.New("fix-leftover-purged", "let the group get the repository again until the purge is done")
 	}

@@ -51,13 +51,14 @@ func sameShape(e *entry, g *treev1.GroupHealth) bool {
 		slices.EqualFunc(was.Sites, g.Sites, func(a, b *catalogv1.GroupSite) bool { return proto.Equal(a, b) })
 }
 
-// sameLeftovers reports whether a site's report and its entry agree on whether it has leftovers, and on the
+// sameLeftovers reports whether a site's report and its entry agree on the repositories with leftovers, and on the
 // subscription for which that is known.
 func sameLeftovers(e *entry, h *treev1.SiteHealth) bool {
 	last, _ := e.msg.(*treev1.SiteHealth)
 	was, now := last.GetLeftovers(), h.GetLeftovers()
-	return len(was.GetTags()) == len(now.GetTags()) && was.GetFilterSum() == now.GetFilterSum() &&
-		proto.Equal(was.GetFollowed(), now.GetFollowed())
+	sameRepository := func(x, y *treev1.LeftoverTag) bool { return x.GetRepository() == y.GetRepository() }
+	return slices.EqualFunc(was.GetTags(), now.GetTags(), sameRepository) && slices.Equal(was.GetUnlisted(), now.GetUnlisted()) &&
+		was.GetFilterSum() == now.GetFilterSum() && proto.Equal(was.GetFollowed(), now.GetFollowed())
 }
 
 // OfGroup returns the health of a group as far as the catalog has it. It has no state.

@@ -2102,11 +2102,11 @@ type Group struct {
 	KeepRule *KeepRule `protobuf:"bytes,6,opt,name=keep_rule,json=keepRule,proto3" json:"keep_rule,omitempty"`
 	// own are the values that the group's configuration sets. Absent: the group is too old to obey GroupConfigs.
 	Own *GroupValues `protobuf:"bytes,7,opt,name=own,proto3" json:"own,omitempty"`
-	// may_have_leftovers means that a site of the group has reported tags that the group no longer wants, or has not
-	// reported since the group began to want less. An older agent keeps it as unknown data.
-	MayHaveLeftovers bool `protobuf:"varint,8,opt,name=may_have_leftovers,json=mayHaveLeftovers,proto3" json:"may_have_leftovers,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// leftovers are the repositories in which a site of the group has reported tags that the group no longer wants, or
+	// may have some since the group began to want less. Absent: none. An older agent keeps it as unknown data.
+	Leftovers     *Scope `protobuf:"bytes,8,opt,name=leftovers,proto3" json:"leftovers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Group) Reset() {
@@ -2188,11 +2188,11 @@ func (x *Group) GetOwn() *GroupValues {
 	return nil
 }
 
-func (x *Group) GetMayHaveLeftovers() bool {
+func (x *Group) GetLeftovers() *Scope {
 	if x != nil {
-		return x.MayHaveLeftovers
+		return x.Leftovers
 	}
-	return false
+	return nil
 }
 
 // GroupSite is a site of a group.
@@ -9705,7 +9705,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\adigests\x18\x1e \x03(\tR\adigests\"C\n" +
 	"\rDriftSettings\x12\x18\n" +
 	"\achanged\x18\x01 \x01(\tR\achanged\x12\x18\n" +
-	"\adeleted\x18\x02 \x01(\tR\adeleted\"\xa8\x03\n" +
+	"\adeleted\x18\x02 \x01(\tR\adeleted\"\xb2\x03\n" +
 	"\x05Group\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12<\n" +
 	"\x06labels\x18\x02 \x03(\v2$.fanout.catalog.v1.Group.LabelsEntryR\x06labels\x120\n" +
@@ -9713,8 +9713,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05sites\x18\x04 \x03(\v2\x1c.fanout.catalog.v1.GroupSiteR\x05sites\x12\x12\n" +
 	"\x04keep\x18\x05 \x01(\rR\x04keep\x128\n" +
 	"\tkeep_rule\x18\x06 \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x120\n" +
-	"\x03own\x18\a \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x12,\n" +
-	"\x12may_have_leftovers\x18\b \x01(\bR\x10mayHaveLeftovers\x1a9\n" +
+	"\x03own\x18\a \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x126\n" +
+	"\tleftovers\x18\b \x01(\v2\x18.fanout.catalog.v1.ScopeR\tleftovers\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"i\n" +
@@ -10538,204 +10538,205 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	27,  // 39: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
 	12,  // 40: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
 	21,  // 41: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
-	107, // 42: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	29,  // 43: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	34,  // 44: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	35,  // 45: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	37,  // 46: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	38,  // 47: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	42,  // 48: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	43,  // 49: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	44,  // 50: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	45,  // 51: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	46,  // 52: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	47,  // 53: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	49,  // 54: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	50,  // 55: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	55,  // 56: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	56,  // 57: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	52,  // 58: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	54,  // 59: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	83,  // 60: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	84,  // 61: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	85,  // 62: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	93,  // 63: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	97,  // 64: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	98,  // 65: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	33,  // 66: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	110, // 67: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	31,  // 68: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	111, // 69: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	112, // 70: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	113, // 71: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	114, // 72: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	115, // 73: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	90,  // 74: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	92,  // 75: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	95,  // 76: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	53,  // 77: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	39,  // 78: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	116, // 79: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	117, // 80: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
-	23,  // 81: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
-	30,  // 82: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
-	118, // 83: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
-	99,  // 84: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
-	119, // 85: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
-	29,  // 86: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
-	68,  // 87: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
-	32,  // 88: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	4,   // 89: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	3,   // 90: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 91: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	107, // 92: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	107, // 93: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	36,  // 94: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	107, // 95: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	3,   // 96: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 97: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	7,   // 98: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	8,   // 99: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	15,  // 100: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 101: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	100, // 102: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	7,   // 103: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	15,  // 104: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	7,   // 105: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	15,  // 106: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	16,  // 107: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	17,  // 108: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	26,  // 109: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	3,   // 110: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	107, // 111: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	107, // 112: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	107, // 113: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	48,  // 114: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	107, // 115: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	4,   // 116: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	26,  // 117: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	8,   // 118: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	69,  // 119: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	68,  // 120: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	94,  // 121: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	73,  // 122: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	58,  // 123: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	4,   // 124: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	16,  // 125: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	26,  // 126: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	60,  // 127: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	59,  // 128: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	48,  // 129: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	51,  // 130: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	69,  // 131: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	89,  // 132: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	94,  // 133: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
-	100, // 134: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
-	120, // 135: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
-	7,   // 136: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	8,   // 137: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	107, // 138: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	17,  // 139: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	15,  // 140: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	68,  // 141: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	94,  // 142: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	94,  // 143: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	40,  // 144: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	41,  // 145: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	121, // 146: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	122, // 147: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	91,  // 148: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	73,  // 149: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	89,  // 150: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	75,  // 151: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	123, // 152: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	13,  // 153: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	62,  // 154: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	108, // 155: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	63,  // 156: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	63,  // 157: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	66,  // 158: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	108, // 159: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	106, // 160: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	64,  // 161: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	65,  // 162: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	108, // 163: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	108, // 164: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	3,   // 165: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 166: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	108, // 167: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	70,  // 168: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	61,  // 169: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	76,  // 170: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	80,  // 171: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	107, // 172: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	107, // 173: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	82,  // 174: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	72,  // 175: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	74,  // 176: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	70,  // 177: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	3,   // 178: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 179: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	71,  // 180: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	1,   // 181: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	107, // 182: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	72,  // 183: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	107, // 184: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	107, // 185: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	77,  // 186: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	74,  // 187: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	107, // 188: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	107, // 189: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	108, // 190: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	78,  // 191: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	77,  // 192: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	107, // 193: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	108, // 194: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	108, // 195: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	107, // 196: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	79,  // 197: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	107, // 198: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	107, // 199: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	107, // 200: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	108, // 201: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	81,  // 202: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 203: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	107, // 204: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	107, // 205: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	107, // 206: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	2,   // 207: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	69,  // 208: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	87,  // 209: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	88,  // 210: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	108, // 211: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	86,  // 212: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 213: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	108, // 214: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	79,  // 215: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	107, // 216: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	89,  // 217: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	107, // 218: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	68,  // 219: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	68,  // 220: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	107, // 221: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	107, // 222: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	95,  // 223: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	107, // 224: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	96,  // 225: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	94,  // 226: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	94,  // 227: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	94,  // 228: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	100, // 229: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	101, // 230: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	102, // 231: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	4,   // 232: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	107, // 233: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	107, // 234: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	235, // [235:235] is the sub-list for method output_type
-	235, // [235:235] is the sub-list for method input_type
-	235, // [235:235] is the sub-list for extension type_name
-	235, // [235:235] is the sub-list for extension extendee
-	0,   // [0:235] is the sub-list for field type_name
+	15,  // 42: fanout.catalog.v1.Group.leftovers:type_name -> fanout.catalog.v1.Scope
+	107, // 43: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	29,  // 44: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	34,  // 45: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	35,  // 46: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	37,  // 47: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	38,  // 48: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	42,  // 49: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	43,  // 50: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	44,  // 51: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	45,  // 52: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	46,  // 53: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	47,  // 54: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	49,  // 55: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	50,  // 56: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	55,  // 57: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	56,  // 58: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	52,  // 59: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	54,  // 60: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	83,  // 61: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	84,  // 62: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	85,  // 63: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	93,  // 64: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	97,  // 65: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	98,  // 66: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	33,  // 67: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	110, // 68: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	31,  // 69: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	111, // 70: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	112, // 71: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	113, // 72: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	114, // 73: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	115, // 74: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	90,  // 75: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	92,  // 76: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	95,  // 77: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	53,  // 78: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	39,  // 79: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
+	116, // 80: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	117, // 81: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	23,  // 82: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
+	30,  // 83: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
+	118, // 84: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
+	99,  // 85: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
+	119, // 86: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
+	29,  // 87: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
+	68,  // 88: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
+	32,  // 89: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	4,   // 90: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	3,   // 91: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 92: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	107, // 93: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	107, // 94: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	36,  // 95: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	107, // 96: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	3,   // 97: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 98: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	7,   // 99: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	8,   // 100: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	15,  // 101: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 102: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	100, // 103: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	7,   // 104: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	15,  // 105: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	7,   // 106: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	15,  // 107: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	16,  // 108: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	17,  // 109: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	26,  // 110: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	3,   // 111: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	107, // 112: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	107, // 113: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	107, // 114: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	48,  // 115: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	107, // 116: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	4,   // 117: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	26,  // 118: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	8,   // 119: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	69,  // 120: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	68,  // 121: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	94,  // 122: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	73,  // 123: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	58,  // 124: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	4,   // 125: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	16,  // 126: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	26,  // 127: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	60,  // 128: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	59,  // 129: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	48,  // 130: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	51,  // 131: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	69,  // 132: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	89,  // 133: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	94,  // 134: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
+	100, // 135: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
+	120, // 136: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
+	7,   // 137: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	8,   // 138: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	107, // 139: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	17,  // 140: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	15,  // 141: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	68,  // 142: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	94,  // 143: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	94,  // 144: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	40,  // 145: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	41,  // 146: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	121, // 147: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	122, // 148: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	91,  // 149: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	73,  // 150: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	89,  // 151: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	75,  // 152: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	123, // 153: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	13,  // 154: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	62,  // 155: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	108, // 156: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	63,  // 157: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	63,  // 158: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	66,  // 159: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	108, // 160: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	106, // 161: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	64,  // 162: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	65,  // 163: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	108, // 164: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	108, // 165: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	3,   // 166: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 167: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	108, // 168: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	70,  // 169: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	61,  // 170: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	76,  // 171: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	80,  // 172: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	107, // 173: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	107, // 174: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	82,  // 175: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	72,  // 176: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	74,  // 177: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	70,  // 178: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	3,   // 179: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	3,   // 180: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	71,  // 181: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	1,   // 182: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	107, // 183: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	72,  // 184: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	107, // 185: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	107, // 186: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	77,  // 187: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	74,  // 188: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	107, // 189: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	107, // 190: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	108, // 191: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	78,  // 192: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	77,  // 193: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	107, // 194: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	108, // 195: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	108, // 196: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	107, // 197: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	79,  // 198: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	107, // 199: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	107, // 200: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	107, // 201: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	108, // 202: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	81,  // 203: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 204: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	107, // 205: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	107, // 206: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	107, // 207: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	2,   // 208: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	69,  // 209: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	87,  // 210: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	88,  // 211: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	108, // 212: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	86,  // 213: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 214: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	108, // 215: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	79,  // 216: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	107, // 217: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	89,  // 218: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	107, // 219: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	68,  // 220: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	68,  // 221: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	107, // 222: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	107, // 223: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	95,  // 224: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	107, // 225: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	96,  // 226: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	94,  // 227: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	94,  // 228: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	94,  // 229: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	100, // 230: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	101, // 231: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	102, // 232: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	4,   // 233: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	107, // 234: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	107, // 235: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	236, // [236:236] is the sub-list for method output_type
+	236, // [236:236] is the sub-list for method input_type
+	236, // [236:236] is the sub-list for extension type_name
+	236, // [236:236] is the sub-list for extension extendee
+	0,   // [0:236] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
