@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/phrase"
@@ -163,9 +162,6 @@ func (x Site) digestText() string {
 
 func (x Site) why(now *time.Time) string {
 	told := cmp.Or(x.Summary, x.Reason)
-	if cmp.Or(x.ExactCause, x.Cause) == cause.RefusedByCatalog { // only the refusal itself says what is wrong
-		told = cmp.Or(x.Reason, x.Summary)
-	}
 	var more []string
 	if x.LastSeen != nil && x.LastDigest != "" {
 		more = append(more, "had "+cmp.Or(x.Version, digests.Short(x.LastDigest))+" at "+stamp(x.LastSeen))

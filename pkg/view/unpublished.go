@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -64,8 +65,7 @@ func (u Unpublished) text(now *time.Time) string {
 
 // why returns the reason and the next attempt.
 func (u Unpublished) why(now *time.Time) string {
-	return Site{State: string(states.Unpublished), Cause: u.Cause, ExactCause: u.ExactCause, Summary: u.Summary,
-		Reason: u.Reason, Attempts: u.Attempts, NextAttempt: u.NextAttempt}.why(now)
+	return Site{State: string(states.Unpublished), Reason: cmp.Or(u.Summary, u.Reason), Attempts: u.Attempts, NextAttempt: u.NextAttempt}.why(now)
 }
 
 // unpublishedText lists the unpublished pushes of a ref. It omits the reason if the table of sites has it.

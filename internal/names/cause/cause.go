@@ -62,7 +62,6 @@ const (
 	RaftLog             = "raft-log"
 	ReadOnly            = "read-only"
 	RecordUnsigned      = "record-unsigned"
-	RefusedByCatalog    = "refused-by-catalog"
 	RegistryDisk        = "registry-disk"
 	RegistryTakesNoPush = "registry-takes-no-push"
 	SourcesUnreachable  = "sources-unreachable"

@@ -11,7 +11,6 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -151,7 +150,7 @@ func (pl *Planner) EndReplaced(ctx context.Context, by *catalogv1.Rollout, other
 		if err := pl.Node.Change(ctx, user, &catalogv1.Change{Kind: &catalogv1.Change_SteerRollout{SteerRollout: &catalogv1.SteerRollout{
 			Id: r.GetId(), Verb: verb, Reason: fmt.Sprintf("replaced by %s %s", by.GetRelease().GetName(), by.GetRelease().GetVersion()),
 		}}}); err != nil {
-			warnings = append(warnings, fmt.Sprintf("rollout %s continues: %s", r.GetId(), wording.Of(err)))
+			warnings = append(warnings, fmt.Sprintf("rollout %s continues: %s", r.GetId(), pl.Explainer.Summarize(err)))
 		}
 	}
 	return warnings

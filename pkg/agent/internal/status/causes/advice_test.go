@@ -416,7 +416,7 @@ func otherErrors(t *testing.T) map[string]error {
 	for name, kind := range map[string]error{
 		"stale": catalog.ErrStale, "foreign epoch": catalog.ErrForeign, "held": catalog.ErrHeld, "under a rollout": catalog.ErrUnderRollout, "invalid": catalog.ErrInvalid,
 	} {
-		out["publishing: the catalog refuses, "+name] = fmt.Errorf("publishing: %w", &catalog.Refusal{Kind: kind, Message: "team/app:1: 5000 referrers, at most 4096 can be kept: delete some"})
+		out["publishing: the catalog refuses, "+name] = fmt.Errorf("publishing: %w", &catalog.Refusal{Kind: kind, Message: "team/app:1: 5000 referrers, at most 4096 can be kept: delete some at headquarters and publish under a new tag"})
 	}
 	for code := codes.Canceled; code <= codes.Unauthenticated; code++ {
 		out["fetching from another agent: "+code.String()] = agenttest.SourcesError(transfer.FromStatus(status.Error(code, "it says why")))

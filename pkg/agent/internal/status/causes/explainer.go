@@ -268,10 +268,12 @@ const maxQuote = 120
 // without its error code, or the innermost error of a chain.
 func quote(err error) *sentence.Sentence {
 	var (
-		e    *registry.Error
-		text string
+		e       *registry.Error
+		refusal *catalog.Refusal
+		text    string
 	)
-	if errors.As(err, &e) {
+	switch {
+	case errors.As(err, &e):
 		text = e.Message
 		if e.Code == "" && e.Status != 0 { // from a proxy, and often a whole page
 			text = ""
@@ -282,7 +284,9 @@ func quote(err error) *sentence.Sentence {
 		}
 		text, _, _ = strings.Cut(text, harborSetting)
 		text = cmp.Or(text, strings.TrimSpace(fmt.Sprintf("status %d %s", e.Status, e.Code)))
-	} else {
+	case errors.As(err, &refusal):
+		text = refusal.Message
+	default:
 		text = wording.Error(innermost(err))
 	}
 	text = phrase.Clip(text, maxQuote)
