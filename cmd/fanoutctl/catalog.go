@@ -14,6 +14,7 @@ import (
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/restored"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/install/backup"
@@ -65,12 +66,10 @@ func (a *app) catalogRestoreCommand() *cobra.Command {
 "fanoutctl backup" or from "fanoutctl catalog save". Of a backup, only the catalog is sent.
 Headquarters must not have published anything yet.
 
-The restored catalog starts a new epoch at the saved revision. Groups that had received no more
-than that revision continue automatically. Groups that had received newer revisions keep what they
-have and report "foreign epoch" until an operator runs "fanoutctl epoch accept" there.
-
-With signed records, the groups return later purges and revocations to headquarters when they
-connect. Without them, repeat those yourself. Always repeat later changes of roles and policies.
+The restored catalog starts a new epoch at the saved revision. The command waits up to a minute for
+the groups, takes back the signed changes that they know, and lets them follow. No tag moves back.
+Policies, plans and budgets are those of the file, so apply later ones again. To review all that
+before the groups follow, use "fanoutctl restore" and "fanoutctl restore --finish" instead.
 
 The leader of headquarters needs free space for a copy of the catalog in its dataDir.
 If the restore is interrupted, nothing can be published until you run it again.`,
@@ -145,24 +144,30 @@ func (a *app) epochCommand() *cobra.Command {
 		Use:   "epoch",
 		Short: "Accept the catalog of a new headquarters",
 		Long: `An epoch is one history of headquarters' catalog. A group doesn't follow an epoch that doesn't
-continue the one it has, until an operator accepts it.`,
+continue the one it has, until a restored headquarters has signed that, or an operator accepts it.`,
 		Example: `  fanoutctl epoch accept`,
-	}, &cobra.Command{
+	}, a.epochAcceptCommand())
+}
+
+func (a *app) epochAcceptCommand() *cobra.Command {
+	req := &adminv1.AcceptEpochRequest{}
+	cmd := &cobra.Command{
 		Use:   "accept [EPOCH]",
 		Short: "Let the agent's group follow its parent's current catalog",
 		Long: `Let the agent's group follow the current catalog of its parent, or EPOCH, although that catalog
 doesn't continue the one that the group has ("foreign epoch" in "fanoutctl tree"). The group
-receives the new catalog, replaces its own, and updates its registries to match. Tags that are not
-in the new catalog stay in the registries. Groups further down must accept the epoch themselves.
+receives the new catalog, and replaces its own. Groups further down must accept the epoch themselves.
+With signed records, groups follow a restored headquarters without this command.
 
-The command says what the group loses: newer records, roles that differ, and the purges and
-revocations that headquarters has not taken over. To see that first, run "fanoutctl doctor".
+The group keeps the tags and settings that are newer than the backup of headquarters, unless you add
+--move-back. You can also add that later. Tags that are not in the new catalog stay in any case.
+
+The command says what the group has that headquarters lacks. To see that first, run "fanoutctl doctor".
 
 To withdraw an acceptance, accept the epoch that the group already has.`,
 		Example: `  fanoutctl --server gd-a:7400 epoch accept`,
 		Args:    args(0, 1, "at most one EPOCH"), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &adminv1.AcceptEpochRequest{}
 			if len(args) > 0 {
 				req.Epoch = args[0]
 			}
@@ -174,7 +179,9 @@ To withdraw an acceptance, accept the epoch that the group already has.`,
 				return a.print(view.AcceptedOf(r))
 			})
 		},
-	})
+	}
+	cmd.Flags().BoolVar(&req.MoveBack, "move-back", false, "give up the tags and settings that are newer than the backup of headquarters")
+	return cmd
 }
 
 func completeFiles(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
@@ -342,10 +349,14 @@ func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes
 		if err != nil {
 			return err
 		}
-		if saved.Access() != nil {
-			fmt.Fprintln(a.stderr, "Roles are now as they were saved. To see which later decisions you must repeat, run: fanoutctl catalog restore --help")
+		if r.GetReport() != nil {
+			fmt.Fprint(a.stderr, a.textOf(restored.Of(r.GetReport()), a.err))
+			fmt.Fprintln(a.stderr, "Warning: policies, plans and budgets since the backup are lost. Apply them again.")
+		} else {
+			fmt.Fprintln(a.stderr, "Warning: headquarters has an older agent, so promotions, rollbacks and settings since the backup are lost.\n"+
+				"Repeat them before the groups accept the epoch.")
 		}
-		a.warnOfLostReleases(saved)
+		a.listStoppedRollouts(saved)
 		a.warnOfOtherAuthority(saved.Access().GetAuthority(), own)
 		return a.print(view.RestoredOf(r))
 	})
@@ -365,8 +376,8 @@ func (a *app) acceptCatalog(saved checkedCatalog, name string, yes bool) error {
 		fmt.Fprintln(a.stderr, "Warning: "+warning+".")
 	}
 	if !saved.Founded() {
-		fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(name)+" is the catalog of a group below headquarters. It has no policies and no rollouts, and only the\n"+
-			"releases of that group. Apply your policies again before anyone pushes an image, and repeat the promotions for the other groups.")
+		fmt.Fprintln(a.stderr, "Warning: "+screen.Clean(name)+" is the catalog of a group below headquarters. It has no policies and no rollouts.\n"+
+			"Apply your policies again.")
 	}
 	return nil
 }

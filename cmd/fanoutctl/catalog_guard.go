@@ -112,16 +112,9 @@ func savedIn(name string) *checkedCatalog {
 	return &saved
 }
 
-// warnOfLostReleases says what must be done between a restore and "epoch accept". Only the operator knows which
-// releases were promoted or rolled back since, because the groups below store no rollouts.
-func (a *app) warnOfLostReleases(restored checkedCatalog) {
-	rollouts := restored.Rollouts()
-	if len(rollouts) == 0 {
-		return
-	}
-	fmt.Fprintln(a.stderr, "Warning: promotions and rollbacks since the backup are lost. With \"fanoutctl epoch accept\", a group\n"+
-		"goes back to the releases of the backup. Repeat them first: see docs/backup.md#decisions-since-the-backup.")
-	for _, r := range rollouts {
+// listStoppedRollouts names the rollouts that were running when a catalog was saved.
+func (a *app) listStoppedRollouts(saved checkedCatalog) {
+	for _, r := range saved.Rollouts() {
 		if !catalog.Ended(r) {
 			fmt.Fprintf(a.stderr, "The restore has stopped a rollout. To see it, run: fanoutctl rollout show %s\n", screen.Clean(r.GetId()))
 		}

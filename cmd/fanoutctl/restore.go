@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/backup"
@@ -26,7 +27,8 @@ import (
 
 func (a *app) restoreCommand() *cobra.Command {
 	var dirs []string
-	var noService bool
+	var noService, finish bool
+	var finishing finishFlags
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Restore the configuration and keys of headquarters from a backup",
@@ -42,15 +44,28 @@ Afterwards start the agent, and run "fanoutctl catalog restore" with the same FI
 has all steps.`,
 		Example: `  fanoutctl restore /backup/headquarters.tar
   kubectl -n fanout exec -i hq-0 -- fanoutctl restore - < headquarters.tar`,
-		Args:              args(1, 1, "one FILE"),
+		Args: func(cmd *cobra.Command, given []string) error {
+			if finish {
+				return noArgs(cmd, given)
+			}
+			if finishing.order.DryRun {
+				return errors.New("--dry-run needs --finish")
+			}
+			return args(1, 1, "one FILE")(cmd, given)
+		},
 		ValidArgsFunction: completeFiles,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if finish {
+				return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, &finishing) })
+			}
 			return a.restoreFiles(cmd.Context(), args[0], dirs, noService)
 		},
 	}
 	cmd.Flags().StringArrayVar(&dirs, "dir", []string{service.ConfigDir, service.DataDir},
 		"directory below which files may be written; repeat it for several")
 	cmd.Flags().BoolVar(&noService, "no-service", false, "do not set up a service")
+	cmd.Flags().BoolVar(&finish, "finish", false, "take back what the tree knows beyond the backup, and let the groups follow")
+	finishing.add(cmd)
 	return cmd
 }
 

@@ -141,6 +141,7 @@ var Methods = map[string]Method{
 	adminService + "Calls":          {Agents: Members, Verb: Operate, Reads: true},
 	adminService + "SaveCatalog":    {Agents: Members, Verb: Administer, Reads: true},
 	adminService + "RestoreCatalog": {Agents: Members, Verb: Administer},
+	adminService + "FinishRestore":  {Agents: Members, Verb: Administer},
 	adminService + "SetBudgets":     {Agents: Members, Verb: Administer},
 	adminService + "SetPolicies":    {Agents: Members, Verb: Administer},
 	adminService + "SetPlan":        {Agents: Members, Verb: Administer}, // others rely on its gates

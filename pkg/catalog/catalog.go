@@ -172,6 +172,8 @@ type state struct {
 
 	episodes sorted.Set[*catalogv1.Episode] // by number
 
+	recovery *catalogv1.Recovery // nil: headquarters was never restored; replaced, never modified
+
 	groupLevel uint32 // see Snapshot.Level
 }
 
@@ -295,6 +297,10 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 		err = m.acceptEpoch(k.AcceptEpoch.GetEpoch())
 	case *catalogv1.Change_RestoreCatalog:
 		refs, err = m.restoreCatalog(k.RestoreCatalog)
+	case *catalogv1.Change_SetRecovery:
+		err = m.setRecovery(k.SetRecovery)
+	case *catalogv1.Change_TakeBack:
+		refs, err = m.takeBack(k.TakeBack)
 	case *catalogv1.Change_StartRollout:
 		refs, err = m.startRollout(k.StartRollout, actor)
 	case *catalogv1.Change_SteerRollout:

@@ -82,6 +82,7 @@ func (e *edit) addLayer(r *catalogv1.Rollout, i int) *Refusal {
 	expireOnlyBase(rec, rec)
 	e.orderPromotion(rec, it)
 	e.notePromotion(rec)
+	e.decideNow(ref, it.Target.GetDigest())
 	endUrgency(rec, it.Target)
 	for _, g := range r.Groups {
 		g.Before[i] = shownDigest(rec, g.Group)

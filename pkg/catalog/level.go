@@ -36,9 +36,10 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //     Settings of several kinds change in one step: see apply_settings.go.
 //     A catalog remembers the freezes below it, and what frozen tags show: see freeze_memory.go.
 //     A group stores the history of its problems: see episodes.go. Headquarters stores pull accounts: see pull.go.
+//   - 10: a restored headquarters takes back what its groups know, and dates older images: see recovery.go and decisions.go.
 //
 // Raise the constant when a level has been released and another rule must change.
-const FeatureLevel = 9
+const FeatureLevel = 10
 
 // RolloutLevel is the feature level from which a rollout can continue after a takeover or past a gate, takes in
 // groups that join, has unchanged refs, and waits for signatures.

@@ -72,6 +72,9 @@ func (m *Machine) publish(p *catalogv1.Publish, actor string) ([]Ref, *Refusal) 
 	if err := validatePublish(p, actor); err != nil {
 		return nil, err
 	}
+	if err := m.checkPublishes(); err != nil {
+		return nil, err
+	}
 	held, err := m.checkChange(ref, p.Revision, p.Expect)
 	if err != nil {
 		return nil, err
@@ -166,6 +169,9 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 	if r := e.m.active(held); r != nil {
 		return refuse(ErrUnderRollout, "%s", e.m.whyHeld(ref, r))
 	}
+	if err := e.m.checkPolicyKnown(ref.Repository); err != nil {
+		return err
+	}
 	staged := e.m.stages(ref)
 	if staged && p.Group == "" {
 		return refuse(ErrInvalid, "%s: delivery is staged, and the change does not say which group is "+
@@ -184,6 +190,7 @@ func (e *edit) push(held *catalogv1.Record, p *catalogv1.Publish) *Refusal {
 		rec.PushedAt = &timestamppb.Timestamp{}
 	}
 	if !staged {
+		e.decideNow(ref, p.Target.Digest)
 		e.settleAll(rec)
 		rec.Target, rec.Referrers = proto.CloneOf(p.Target), unite(nil, p.Referrers)
 		rec.Releases, rec.Deleted = nil, false
@@ -214,6 +221,9 @@ func (m *Machine) unpublish(u *catalogv1.Unpublish, actor string) ([]Ref, *Refus
 	if err := validateText(actor, u.GetOrigin(), u.GetTraceparent()); err != nil {
 		return nil, err
 	}
+	if err := m.checkPublishes(); err != nil && u.GetDecided() == nil {
+		return nil, err
+	}
 	held, err := m.checkChange(ref, u.GetRevision(), u.GetExpect())
 	if err != nil {
 		return nil, err
@@ -241,6 +251,7 @@ func (m *Machine) unpublish(u *catalogv1.Unpublish, actor string) ([]Ref, *Refus
 
 // delete makes a record a tombstone.
 func (e *edit) delete(rec *catalogv1.Record) {
+	e.decideNow(RefOf(rec), "")
 	e.settleAll(rec)
 	for _, rel := range rec.Releases {
 		if rec.Deleted && rel.Target != nil {

@@ -72,6 +72,9 @@ func (m *Machine) purge(u *catalogv1.Unpublish, held *catalogv1.Record, actor st
 	rec := e.record(ref)
 	images := e.purge(rec)
 	rec.RemovalTraceparent = u.Traceparent
+	if u.Decided != nil {
+		e.decide(ref, proto.CloneOf(u.Decided))
+	}
 	for _, image := range images {
 		e.forget(ref.Repository, image.Descriptor.Digest)
 	}

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -31,7 +32,7 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 		m.rollouts.Clear()
 		m.position, m.ancestors, m.founded, m.restoring = &catalogv1.Position{}, nil, false, r.Id
 		m.accepted, m.demand, m.freezesAbove, m.tokens, m.released = "", nil, nil, nil, nil
-		m.undone = nil
+		m.undone, m.recovery = nil, nil
 	}
 	for _, rec := range r.Records {
 		if held, ok := m.get(RefOf(rec)); ok && held.Revision >= rec.Revision {
@@ -71,6 +72,9 @@ func (m *Machine) restoreCatalog(r *catalogv1.RestoreCatalog) ([]Ref, *Refusal) 
 		for _, x := range r.Released {
 			m.released = append(m.released, proto.CloneOf(x))
 		}
+	}
+	if m.level >= recovery.Level {
+		m.recovery = proto.CloneOf(r.Recovery)
 	}
 	m.haltRollouts()
 	return refs, nil
@@ -115,7 +119,7 @@ func (m *Machine) validateRestore(r *catalogv1.RestoreCatalog) *Refusal {
 	case m.position.Epoch != "" && !m.founded:
 		return refuse(ErrNotHeadquarters, "this group follows epoch %s: a catalog is restored at headquarters",
 			m.position.Epoch)
-	case m.founded && m.position.Revision > 0:
+	case m.founded && m.position.Revision > 0 && !recovery.IsPending(m.recovery):
 		return refuse(ErrFounded, "this catalog is at revision %d: a saved one is restored into an empty "+
 			"headquarters only", m.position.Revision)
 	case !r.Begin && m.restoring != r.Id:

@@ -29,6 +29,8 @@ type edit struct {
 	// lost are digests that lost against the record that is committed first, by an operator's decision. They
 	// make it a new revision.
 	lost []string
+	// decided are the images that this edit chooses: see decisions.go.
+	decided map[Ref]*catalogv1.Decision
 }
 
 func (m *Machine) edit(by string) *edit {
@@ -103,6 +105,7 @@ func (e *edit) readRollout(id string) *catalogv1.Rollout {
 // follow in the order of refs.
 func (e *edit) commit(first Ref) []Ref {
 	e.limitEnded()
+	rolledBack := e.noteRollbacks()
 	refs := slices.SortedFunc(maps.Keys(e.records), func(a, b Ref) int {
 		if a == first || b == first {
 			return cmp.Compare(b2i(b == first), b2i(a == first))
@@ -132,6 +135,7 @@ func (e *edit) commit(first Ref) []Ref {
 		e.keepOrder(held, rec)
 		e.keepPromotion(held, rec)
 		e.raiseForRollout(rec)
+		e.dateImages(held, rec, rolledBack[ref])
 		rec.Revision = e.m.position.Revision + 1
 		rec.PublishedAt, rec.PublishedBy = e.m.now(), e.by
 		rec.History = nextHistory(held, rec, lost)

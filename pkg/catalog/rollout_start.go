@@ -18,7 +18,7 @@ func (m *Machine) checkHeadquarters() *Refusal {
 	case !m.founded:
 		return refuse(ErrNotHeadquarters, "rollouts exist at headquarters only")
 	}
-	return nil
+	return m.checkPublishes()
 }
 
 // WhyHeld says which rollout controls a ref, and what to do to change the ref; "" if none does.

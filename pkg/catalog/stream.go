@@ -57,6 +57,7 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 		Access: s.access, Tokens: s.tokens, Plans: s.plans, Archived: lastArchived(s.archived, maxArchiveSaved),
 		Released: s.released, Undone: s.undone, RateOverride: s.rateOverride,
 		Partial: s.partial, WasComplete: s.wasComplete, Difference: s.difference, PrunedEarly: s.prunedEarly,
+		Recovery: s.recovery,
 	}
 	if s.groupLevel > 0 {
 		header.Format = leveledFormat
@@ -382,7 +383,7 @@ func (m *Machine) restoreHeader(h *catalogv1.SnapshotHeader) error {
 	m.ancestors, m.founded, m.resync = h.Ancestors, h.Founded, h.Resync
 	m.demand, m.pruned, m.accepted, m.replacing, m.restoring = h.Demand, h.Pruned, h.Accepted, h.Replacing,
 		h.Restoring
-	m.groupLevel, m.prunedEarly = h.Level, h.PrunedEarly
+	m.groupLevel, m.prunedEarly, m.recovery = h.Level, h.PrunedEarly, h.Recovery
 	m.position = p
 	if len(p.Sum) == sumSize {
 		m.moveTo(p)

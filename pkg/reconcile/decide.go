@@ -273,7 +273,8 @@ func (d *decider) announced() {
 // losses delivers an image again of which the registry lost something. A tag that is listed and shows nothing
 // has lost its manifest, unless the registry is just deleting it.
 func (d *decider) losses() {
-	if !d.live() || d.Theirs.GetRevision() < d.BaseRevision || d.Action == Lapse && d.Deletion.GetExpires() {
+	isOutdated := d.Theirs.GetRevision() < d.BaseRevision || d.BaseIsNewer
+	if !d.live() || isOutdated || d.Action == Lapse && d.Deletion.GetExpires() {
 		return
 	}
 	if d.Ours.Digest != "" {

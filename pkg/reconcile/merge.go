@@ -47,6 +47,8 @@ type Input struct {
 	IntentRevision uint64
 	// Theirs is the catalog's record, which may be a tombstone. It is nil if the ref is not in the catalog.
 	Theirs *catalogv1.Record
+	// BaseIsNewer means that headquarters was restored from a backup, and that Theirs has an older image than the base.
+	BaseIsNewer bool
 	// HistoryFull means that Theirs is a deletion, and that its history may have dropped digests.
 	HistoryFull bool
 	// Own means that Theirs was published by this site, or by one whose registry shares its storage, so this
@@ -164,6 +166,7 @@ func verdict(a Action, reason string) Verdict { return Verdict{Action: a, Reason
 //	  O = T, B = T, same revision                        none
 //	  O = T, else                                        adopt      with referrers, if the record has some
 //	  no record, O −                                     none
+//	  B is newer than a restored T                       report     whatever the settings are
 //	  record is a pin, O ≠ T                             deliver    whatever the settings are
 //	no record, O exists
 //	  HQ, publishable, not existing, not distrusted      publish
@@ -233,6 +236,9 @@ func Merge(in Input) Verdict {
 	}
 	if in.Ours.Digest == catalog.TagDigest(t) {
 		return mergeEqual(in)
+	}
+	if in.BaseIsNewer {
+		return verdict(Report, "newer than the backup from which headquarters was restored")
 	}
 	if catalog.IsPin(t) && !t.GetDeleted() {
 		return verdict(Deliver, "it is pinned")

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/rules/pull"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -42,6 +43,9 @@ func (l *leadership) checkAccessLevel(c *catalogv1.Change) error {
 	if c.GetSetPullAccess() != nil && l.n.Catalog().Level() < catalog.PullLevel {
 		return refused("pull accounts can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
+	if (c.GetSetRecovery() != nil || c.GetTakeBack() != nil) && l.n.Catalog().Level() < recovery.Level {
+		return refused("a decision about a restore can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
+	}
 	switch c.GetKind().(type) {
 	case *catalogv1.Change_SetAccess, *catalogv1.Change_AddToken, *catalogv1.Change_DeleteToken,
 		*catalogv1.Change_UseToken, *catalogv1.Change_SetRevocation, *catalogv1.Change_SetAuthority:
@@ -59,8 +63,8 @@ func (l *leadership) checkAccessLevel(c *catalogv1.Change) error {
 func (s *childSender) changedAccess() *catalogv1.Access {
 	n := s.l.n
 	snap := n.Catalog()
-	if s.l.restores.Load() > 0 {
-		return nil // the saved table comes last
+	if s.l.restores.Load() > 0 || recovery.IsPending(snap.Recovery()) {
+		return nil // the saved table comes last, and a child may still return a newer one
 	}
 	now := s.tableFor(snap.Access())
 	if epoch := snap.Position().GetEpoch(); n.cfg.headquarters() && now.GetEpoch() != epoch {

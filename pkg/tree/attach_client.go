@@ -217,15 +217,12 @@ func (a *attachClient) session(ctx context.Context, addr string,
 		return false, "", err
 	}
 	answer.Stop()
+	if err := a.checkSuccessor(h.ctx, welcome); err != nil {
+		return errors.Is(err, errAgain), "", err
+	}
 	h.call = stream.Context()
 	h.touch()
-	routes := &parentRoutes{a: a, group: welcome.GetGroup(), gate: Peer{Site: gateOf(welcome), Addr: addr},
-		role: known.Parent, configured: n.cfg.Parents}
-	if fallback {
-		routes.role, routes.configured = known.Fallback, n.cfg.FallbackParents
-	}
-	routes.setMembers(welcome.GetParents())
-	routes.publish(welcome.GetParents().GetMembers(), nil) // before the first record needs a source
+	routes := a.newRoutes(welcome, addr, fallback)
 	a.welcomed(welcome, addr, fallback)
 	wg.Go(func() { routes.run(h.ctx) })
 	wg.Go(func() { h.watch(n.cfg.Timeouts.Silence) })
@@ -233,6 +230,9 @@ func (a *attachClient) session(ctx context.Context, addr string,
 	wg.Go(func() { a.keepTunnel(h, addr, hello.GetStream()) })
 	wg.Go(func() { a.watchAccepted(h, hello.GetAccepted()) })
 	wg.Go(func() { a.acceptIfEmpty(h.ctx, welcome) })
+	if grouppath.Parent(welcome.GetGroup()) == "" && !fallback {
+		wg.Go(func() { a.watchHeadquarters(h, welcome, addr) })
+	}
 	report := sync.OnceFunc(func() {
 		wg.Go(func() {
 			if err := a.sendUpdates(h.ctx, stream); !errors.Is(err, io.EOF) { // Recv returns the reason
@@ -255,6 +255,24 @@ func (a *attachClient) session(ctx context.Context, addr string,
 		wg.Go(func() { a.keepSigned(h, conn) })
 	}
 	return true, "", why(a.receive(h, stream, welcome, routes, hello, report))
+}
+
+// newRoutes returns the routes to the parent that has sent a welcome.
+func (a *attachClient) newRoutes(w *treev1.Welcome, addr string, fallback bool) *parentRoutes {
+	cfg := &a.l.n.cfg
+	routes := &parentRoutes{a: a, group: w.GetGroup(), gate: Peer{Site: gateOf(w), Addr: addr},
+		role: known.Parent, configured: cfg.Parents, unfollowed: !isFollowed(w) && a.isOtherHeadquarters(w)}
+	if fallback {
+		routes.role, routes.configured = known.Fallback, cfg.FallbackParents
+	}
+	routes.setMembers(w.GetParents())
+	routes.publish(w.GetParents().GetMembers(), nil) // before the first record needs a source
+	return routes
+}
+
+// isFollowed reports whether a child takes the records of the parent that has sent a welcome.
+func isFollowed(w *treev1.Welcome) bool {
+	return !w.GetForeignEpoch() && w.GetPosition().GetEpoch() != ""
 }
 
 // greet opens a stream, and returns it with the answer to a hello.
@@ -332,10 +350,12 @@ func (a *attachClient) welcomed(w *treev1.Welcome, addr string, fallback bool) {
 		a.detached, a.attached, a.cutOff, a.unpublished = time.Time{}, a.l.n.cfg.Env.Now(), nil, nil
 		a.offered = offeredCatalog{ancestors: w.GetAncestors()}
 		switch {
+		case w.GetRecovering():
+			a.foreignEpoch = w.GetPosition().GetEpoch()
+			a.setEpochProblem("the restore of headquarters is not finished", "run this there: fanoutctl restore --finish")
 		case w.GetForeignEpoch():
 			a.foreignEpoch = w.GetPosition().GetEpoch()
-			problem, fix := a.l.n.describeForeignEpoch(a.group, a.foreignEpoch)
-			a.state, a.reason = string(states.Degraded), "foreign epoch: "+problem+"; "+fix
+			a.setEpochProblem(a.l.n.describeForeignEpoch(a.group, a.foreignEpoch))
 		case fallback:
 			a.state, a.reason = string(states.Degraded),
 				"attached to the fallback parent "+w.GetGroup()+": no parent answers"

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -26,6 +27,7 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 	}
 	ancestors, demand := w.GetAncestors(), hello.GetDemand()
 	var access *catalogv1.Access // as the parent reported it last
+	var keys *treev1.Trust       // the same
 	var rest restingReceiver
 	for {
 		resp, err := stream.Recv()
@@ -62,7 +64,12 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			a.noteHeartbeat(k.Heartbeat)
 			a.noteCloned(k.Heartbeat.GetCloned())
 			a.noteHead(k.Heartbeat.GetHead())
-			a.l.n.trust.note(k.Heartbeat.GetTrust())
+			keys = cmp.Or(k.Heartbeat.GetTrust(), keys)
+			if !w.GetForeignEpoch() {
+				a.l.n.trust.note(k.Heartbeat.GetTrust())
+			} else if err := a.followSuccessor(h.ctx, w, keys); err != nil {
+				return err
+			}
 			a.checkParentBehind(w, k.Heartbeat.GetPosition())
 			if err := a.noteCutOff(w.GetGroup(), k.Heartbeat.GetCutOff()); err != nil {
 				return err
@@ -70,7 +77,7 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			if err := a.noteUnpublished(k.Heartbeat.GetUnpublished()); err != nil {
 				return err
 			}
-			if err := a.noteFreezes(h.ctx, w.GetGroup(), k.Heartbeat); err != nil {
+			if err := a.noteFreezes(h.ctx, w, k.Heartbeat); err != nil {
 				return err
 			}
 			if told := k.Heartbeat.GetAccess(); told != nil {
@@ -99,8 +106,11 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 // noteFreezes stores the freezes above this group if they changed. A parent knows its own freeze and those
 // above it. Freezes of groups between the parent and this one, as when this one is attached to a fallback
 // parent, stay. A parent without a catalog may have lost its data, so it ends no freeze.
-func (a *attachClient) noteFreezes(ctx context.Context, parent string, h *treev1.Heartbeat) error {
-	n, now := a.l.n, a.l.n.cfg.Env.Now()
+func (a *attachClient) noteFreezes(ctx context.Context, w *treev1.Welcome, h *treev1.Heartbeat) error {
+	n, now, parent := a.l.n, a.l.n.cfg.Env.Now(), w.GetGroup()
+	if w.GetForeignEpoch() && grouppath.Parent(parent) == "" {
+		return nil // this headquarters may not know the freeze of the one that the group follows
+	}
 	known := slices.DeleteFunc(n.Catalog().Freezes(now),
 		func(f *catalogv1.Freeze) bool { return f.GetGroup() == n.cfg.Group })
 	var above []*catalogv1.Freeze

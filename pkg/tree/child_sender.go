@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -49,8 +51,10 @@ type childSender struct {
 	accepted string
 	epoch    string
 	foreign  bool
-	parents  *treev1.Parents
-	freezes  []*catalogv1.Freeze // as last sent
+	// recovering means that the welcome has said so.
+	recovering bool
+	parents    *treev1.Parents
+	freezes    []*catalogv1.Freeze // as last sent
 	// unpublished pushes at headquarters, as last sent.
 	unpublished *treev1.Unpublished
 	access      *catalogv1.Access // as last sent
@@ -150,20 +154,40 @@ func (s *childSender) welcome() error {
 	snap := n.Catalog().Served()
 	v := s.offer.view(snap).For(s.group).Partial(s.partial)
 	s.epoch = snap.Position().GetEpoch()
+	if err := checkNotReplaced(snap); err != nil {
+		return err
+	}
+	s.recovering = recovery.IsPending(snap.Recovery())
 	s.foreign = s.relation(v) == catalog.RelationForeign
 	s.parents = s.l.parentMembers()
-	if s.foreign {
+	if s.foreign && !s.recovering {
 		n.log.Warn("a group holds a foreign epoch", "epoch", s.feed.At.GetEpoch(), "revision", s.feed.At.GetRevision())
 	}
-	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Welcome{Welcome: &treev1.Welcome{
+	w := &treev1.Welcome{
 		Group: n.cfg.Group, Site: n.cfg.Site, Position: v.Position(), Ancestors: snap.Ancestors(),
 		Parents: s.parents, ForeignEpoch: s.foreign, Relay: relayOf(s.stream.Context()), Freezes: s.lostFreezes(snap),
-	}}})
+		Recovering: s.recovering,
+	}
+	if successionOf(snap) > 0 && s.feed.At.GetEpoch() != s.epoch {
+		n.trust.renew(snap)
+		w.Trust = cmp.Or(n.trust.current(), &treev1.Trust{})
+	}
+	return s.stream.Send(&treev1.AttachResponse{Kind: &treev1.AttachResponse_Welcome{Welcome: w}})
+}
+
+func checkNotReplaced(snap *catalog.Snapshot) error {
+	if r := snap.Recovery(); recovery.IsReplaced(r) {
+		return refused("the headquarters at %s has replaced this one", r.GetSuccessor())
+	}
+	return nil
 }
 
 // relation returns how the child must be served. A child that accepted this group's epoch gets the whole
 // catalog, whatever it has.
 func (s *childSender) relation(v catalog.View) catalog.Relation {
+	if s.recovering {
+		return catalog.RelationForeign // which older children understand, too
+	}
 	r := v.Relation(s.feed.At)
 	if r == catalog.RelationFollows && s.feed.At.GetEpoch() == "" && s.concernsFreeze() {
 		return catalog.RelationResync // only a resync sends all frozen tags, and tells the child when it is complete
@@ -185,7 +209,10 @@ func (s *childSender) step(whole bool) (more bool, err error) {
 		s.grants = table
 	}
 	snap := s.l.n.Catalog().Served()
-	if snap.Position().GetEpoch() != s.epoch {
+	if err := checkNotReplaced(snap); err != nil {
+		return false, err
+	}
+	if snap.Position().GetEpoch() != s.epoch || recovery.IsPending(snap.Recovery()) != s.recovering {
 		return false, fmt.Errorf("%w: the epoch changed", errAgain)
 	}
 	v := s.offer.view(snap).For(s.group).Partial(s.partial)
@@ -311,7 +338,7 @@ func (s *childSender) heartbeat() error {
 // changedTrust returns the keys of headquarters for a heartbeat; nil if they are as last sent.
 func (s *childSender) changedTrust() *treev1.Trust {
 	now := s.l.n.trust.current()
-	if now == s.trust {
+	if now == s.trust || s.recovering {
 		return nil
 	}
 	s.trust = now

@@ -77,7 +77,8 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 		Group: n.cfg.Group, Parent: l.attach.parent(), Root: n.cfg.Site, Term: l.raft.CurrentTerm(),
 		Position: snap.Position(),
 		Labels:   snap.Settings().GetLabels(), State: string(states.Synced), Carrier: l.roster.Load().GetCarrier(),
-		Demand: n.demand(), Received: n.Received(snap), Sites: n.groupSites(snap), Keep: snap.Keep(),
+		FollowsSuccessors: n.followsSuccessors(snap),
+		Demand:            n.demand(), Received: n.Received(snap), Sites: n.groupSites(snap), Keep: snap.Keep(),
 		KeepRule: snap.KeepRule(), Own: ownValues(snap),
 		DetachedSince: l.attach.detachedSince(), Parents: n.cfg.Parents, FallbackParents: n.cfg.FallbackParents,
 	}

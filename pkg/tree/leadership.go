@@ -49,6 +49,8 @@ type leadership struct {
 	heartbeats atomic.Uint64
 	// restores counts the running calls of RestoreRecords.
 	restores atomic.Int32
+	// restoring is held while a catalog is restored, or a restore is finished.
+	restoring wait.Lock
 	// reminded is held while the revocations of a child are taken over.
 	reminded wait.Lock
 	// wake triggers reconcile.
@@ -73,6 +75,7 @@ type leadership struct {
 	joins     map[string]*catalogv1.Member
 	claims    map[string]*claim // by child group
 	clones    map[string]clone  // by site of this group, or by child group
+	answers   *answers          // see answersFor
 }
 
 // leadWhenElected runs a leadership for each term in which raft elects this member.
@@ -156,7 +159,9 @@ func (l *leadership) run() {
 	wg.Go(l.membership)
 	wg.Go(l.forwardHealth)
 	wg.Go(l.requestChecksums)
-	if !n.cfg.headquarters() {
+	if n.cfg.headquarters() {
+		wg.Go(l.finishRestores)
+	} else {
 		wg.Go(l.attach.run)
 	}
 	<-l.ctx.Done()

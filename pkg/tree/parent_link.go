@@ -31,17 +31,20 @@ type attachClient struct {
 	heartbeat atomic.Uint64
 	// pause is the longest time from that heartbeat to the next one; 0 if the parent does not rest.
 	pause atomic.Int64
+	// preferred is where the group's own headquarters has answered, while it was attached to another one.
+	preferred atomic.Pointer[string]
 	// acked triggers an acknowledgement to the parent.
 	acked notify.Notifier
 
-	mu           sync.Mutex
-	group        string // the parent group; "" while detached
-	members      []*treev1.ParentMember
-	state        string // of the link, as shown in health
-	reason       string
-	whyDetached  string // the reason without its introduction; "" while attached
-	foreignEpoch string // the foreign epoch that the parent has; "" if it has none
-	cloned       string // what the parent said last about clones of this group's root
+	mu                     sync.Mutex
+	group                  string // the parent group; "" while detached
+	members                []*treev1.ParentMember
+	state                  string // of the link, as shown in health
+	reason                 string
+	whyDetached            string // the reason without its introduction; "" while attached
+	foreignEpoch           string // the foreign epoch that the parent has; "" if it has none
+	epochProblem, epochFix string // why the group does not follow that epoch, and what to do
+	cloned                 string // what the parent said last about clones of this group's root
 	// offered is what is known about the catalog of the parent.
 	offered offeredCatalog
 	// detached is since when the group has had no parent; zero while it has one.
@@ -265,12 +268,24 @@ func (n *Node) EpochProblem() (problem, fix string) {
 	if l == nil || l.attach == nil {
 		return "", ""
 	}
-	parent, epoch := l.attach.currentOffer()
-	if epoch == "" {
+	a := l.attach
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.foreignEpoch == "" {
 		return "", ""
 	}
-	problem, fix = n.describeForeignEpoch(parent, epoch)
-	return "foreign epoch: " + problem, fix
+	return a.epochProblem, a.epochFix
+}
+
+// explainForeignEpoch records why the group does not follow its parent.
+func (a *attachClient) explainForeignEpoch(problem, fix string) {
+	a.set(func() { a.setEpochProblem(problem, fix) })
+}
+
+// setEpochProblem is explainForeignEpoch for a caller that holds a.mu.
+func (a *attachClient) setEpochProblem(problem, fix string) {
+	a.epochProblem, a.epochFix = "foreign epoch: "+problem, fix
+	a.state, a.reason = string(states.Degraded), a.epochProblem+"; "+fix
 }
 
 // describeForeignEpoch describes a parent's epoch that does not continue this group's, and what to do about it.
@@ -283,6 +298,9 @@ func (n *Node) describeForeignEpoch(parent, epoch string) (problem, fix string) 
 			"%d, as after a disk was restored from a copy", parent, epoch, own.GetRevision())
 		return problem, fmt.Sprintf("stop all agents of %s, move 'raft' and 'store' out of each dataDir, and start "+
 			"them: they receive the catalog again", n.cfg.Group)
+	}
+	if _, newest := n.trust.known(); succeeds(newest, epoch) {
+		return parent + " has the catalog of a headquarters that was replaced", "let it connect to the new one, or stop it"
 	}
 	problem = fmt.Sprintf("%s has epoch %s, this group has epoch %s up to revision %d, which it "+
 		"does not continue", parent, epoch, own.GetEpoch(), own.GetRevision())

@@ -81,6 +81,9 @@ func (p *prober) probe(addrs known.Addresses, except string) {
 // configured, it begins with the address of the index first.
 func (p *prober) attach(first int) attempt {
 	addrs, fallback := p.a.l.n.known.Addresses(p.role), p.role == known.Fallback
+	if own := p.a.preferred.Swap(nil); own != nil && !fallback {
+		return p.a.attachToAny(p.ctx, []string{*own}, 0, false)
+	}
 	if len(addrs.Learned) == 0 {
 		return p.a.attachToAny(p.ctx, addrs.Configured, first, fallback)
 	}

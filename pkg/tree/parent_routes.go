@@ -26,6 +26,8 @@ type parentRoutes struct {
 	gate Peer
 	// configured are the addresses in the configuration, of the parents or of the fallback parents.
 	configured []string
+	// unfollowed means that the parent is another headquarters than the group's own, whose addresses must stay known.
+	unfollowed bool
 
 	members atomic.Pointer[treev1.Parents] // as the parent reported them last
 	changed notify.Notifier
@@ -36,7 +38,9 @@ func (p *parentRoutes) setMembers(members *treev1.Parents) {
 	p.members.Store(members)
 	n := p.a.l.n
 	n.known.NoteRoute(p.gate.Addr, p.advertised(p.gate.Site))
-	n.learnFromParent(p.role, members)
+	if !p.unfollowed {
+		n.learnFromParent(p.role, members)
+	}
 	p.changed.Notify()
 }
 
@@ -141,11 +145,7 @@ func (p *parentRoutes) publish(members []*treev1.ParentMember, found map[string]
 func (a *attachClient) identify(ctx context.Context, addr string, timeout time.Duration) *treev1.IdentifyResponse {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	conn, err := a.l.n.cfg.Dial(ctx, addr)
-	if err != nil {
-		return nil
-	}
-	id, _ := treev1.NewTreeServiceClient(conn).Identify(ctx, &treev1.IdentifyRequest{})
+	id := a.l.n.identifyPeer(ctx, addr)
 	if grouppath.Below(a.l.n.cfg.Group, id.GetGroup()) && message.ValidText(id.GetFabricAddress()) {
 		a.l.n.known.NoteRoute(addr, id.GetFabricAddress())
 	}

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,13 +17,16 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/rules/pull"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree/internal/lost"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 )
 
-// A restored headquarters lacks the revocations and purges since its backup. Its children still have them, with its
+// A restored headquarters lacks the changes since its backup. Its children still have them, with its
 // signature, and return them before they take anything from the new catalog.
 
 // maxNamedLosses bounds each list of names in the description of a loss.
@@ -47,7 +51,7 @@ func ancestorOf(ancestors []*catalogv1.Ancestor, epoch string) *catalogv1.Positi
 	return nil
 }
 
-// remind returns this group's revocations and purges to a parent whose catalog was restored. After an error the
+// remind returns what this group knows beyond the backup to a parent whose catalog was restored. After an error the
 // stream must not be read.
 func (a *attachClient) remind(h *liveStream, conn grpc.ClientConnInterface, w *treev1.Welcome) error {
 	n := a.l.n
@@ -55,7 +59,7 @@ func (a *attachClient) remind(h *liveStream, conn grpc.ClientConnInterface, w *t
 	defer h.busy.Store(false)
 	defer h.touch()
 	changed := false
-	for _, req := range n.reminders(w.GetAncestors()) {
+	for _, req := range n.reminders(w) {
 		req.Group, req.Site = n.cfg.Group, n.cfg.Site
 		ctx, cancel := context.WithTimeout(h.ctx, n.cfg.Timeouts.Silence)
 		resp, err := treev1.NewTreeServiceClient(conn).Remind(ctx, req)
@@ -73,40 +77,25 @@ func (a *attachClient) remind(h *liveStream, conn grpc.ClientConnInterface, w *t
 		a.offered.purged = append(a.offered.purged, resp.GetPurged()...)
 		a.mu.Unlock()
 	}
-	if changed { // the earlier answers, and what the stream holds already, are out of date
+	if changed && !w.GetRecovering() { // the earlier answers, and what the stream holds already, are out of date
 		return errAgain
 	}
 	return nil
 }
 
-// reminders returns what this group has from the ancestors of its parent's epoch, in parts that suit a slow link.
-func (n *Node) reminders(ancestors []*catalogv1.Ancestor) (parts []*treev1.RemindRequest) {
+// reminders returns what this group has beyond the backup of its parent, in parts that suit a slow link.
+func (n *Node) reminders(w *treev1.Welcome) (parts []*treev1.RemindRequest) {
 	snap := n.Catalog()
-	if table := snap.Access(); ancestorOf(ancestors, table.GetEpoch()) != nil {
+	if table := snap.Access(); ancestorOf(w.GetAncestors(), table.GetEpoch()) != nil {
 		parts = append(parts, &treev1.RemindRequest{Access: table})
 	}
-	saved := ancestorOf(ancestors, snap.Position().GetEpoch())
-	if saved == nil {
-		return parts
-	}
+	own, offered := recovery.HistoryOf(snap), recovery.History{Epoch: w.GetPosition().GetEpoch(), Ancestors: w.GetAncestors()}
+	saved, related := offered.Common(own)
+	related = related && own.Epoch != offered.Epoch
+	isRival := related && ancestorOf(offered.Ancestors, own.Epoch) == nil
 	var records []*catalogv1.Record
-	hasPurge := map[string]bool{}
-	for rec := range snap.Marked() {
-		if catalog.IsPurge(rec) {
-			hasPurge[rec.GetRepository()] = true
-			if rec.GetRevision() > saved.GetRevision() {
-				records = append(records, rec)
-			}
-		}
-	}
-	// Pins come first: they prove the purge of an image that a tag has in the backup.
-	slices.SortStableFunc(records, func(x, y *catalogv1.Record) int {
-		return strings.Compare(catalog.PinnedDigest(y.GetTag()), catalog.PinnedDigest(x.GetTag()))
-	})
-	for rec := range snap.Since(saved.GetRevision()) {
-		if hasPurge[rec.GetRepository()] && !catalog.IsPurge(rec) && (rec.GetDeleted() || len(rec.GetHistory()) > 0) {
-			records = append(records, rec)
-		}
+	if related && (!isRival || w.GetRecovering()) {
+		records = lostRecords(snap, saved, w)
 	}
 	for len(records) > 0 {
 		count, fits := 0, n.messageBudget(firstShare)
@@ -115,13 +104,61 @@ func (n *Node) reminders(ancestors []*catalogv1.Ancestor) (parts []*treev1.Remin
 		}
 		parts, records = append(parts, &treev1.RemindRequest{Records: records[:count]}), records[count:]
 	}
-	return parts
+	if !w.GetRecovering() {
+		return parts
+	}
+	answer := &treev1.RecoveryAnswer{Freeze: freezeOf(snap, w.GetGroup())}
+	if isRival {
+		answer.Rival = own.Epoch
+	}
+	if _, newest := n.trust.known(); newest != nil {
+		answer.Succession = newest.Succession
+	}
+	return append(parts, &treev1.RemindRequest{Answer: answer})
+}
+
+// lostRecords returns the records after a saved revision that a parent can use. A recovering one gets all of them. Later
+// it needs only those that prove a purge, and one of each repository that may have had a policy.
+func lostRecords(snap *catalog.Snapshot, saved uint64, w *treev1.Welcome) []*catalogv1.Record {
+	var records []*catalogv1.Record
+	hasPurge := map[string]bool{}
+	for rec := range snap.Marked() {
+		if catalog.IsPurge(rec) {
+			hasPurge[rec.GetRepository()] = true
+			if rec.GetRevision() > saved {
+				records = append(records, rec)
+			}
+		}
+	}
+	// Pins come first: they prove the purge of an image that a tag has in the backup.
+	slices.SortStableFunc(records, func(x, y *catalogv1.Record) int {
+		return strings.Compare(catalog.PinnedDigest(y.GetTag()), catalog.PinnedDigest(x.GetTag()))
+	})
+	suggested := map[string]bool{}
+	for rec := range snap.Since(saved) {
+		repo := rec.GetRepository()
+		mayHidePurge := hasPurge[repo] && (rec.GetDeleted() || len(rec.GetHistory()) > 0)
+		suggestsPolicy := lost.SuggestsPolicy(rec) && !suggested[repo] && w.GetTrust() != nil
+		if !catalog.IsPurge(rec) && (w.GetRecovering() || mayHidePurge || suggestsPolicy) {
+			records = append(records, rec)
+			suggested[repo] = suggested[repo] || suggestsPolicy
+		}
+	}
+	if ancestors := w.GetAncestors(); w.GetRecovering() && ancestors[len(ancestors)-1].GetAdopted() {
+		for rec := range snap.Records() {
+			if rec.GetRevision() <= saved && lost.HasRollouts(rec) {
+				records = append(records, rec)
+			}
+		}
+	}
+	return records
 }
 
 // Remind implements the tree service.
 func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev1.RemindResponse, error) {
 	n := s.n
-	if len(req.GetRecords()) > maxSendRecords || !message.ValidText(req.GetGroup(), req.GetSite()) {
+	validText := message.ValidText(req.GetGroup(), req.GetSite(), req.GetSuccessorAddress(), req.GetAnswer().GetRival())
+	if len(req.GetRecords()) > maxSendRecords || !validText {
 		return nil, toStatus(message.Errorf("a malformed reminder of %d records", len(req.GetRecords())))
 	}
 	l := n.leadership.Load()
@@ -138,13 +175,26 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 	if l.restores.Load() > 0 { // the saved revocations would replace newer ones
 		return nil, toStatus(errAgain)
 	}
+	if req.GetSuccessor() != nil {
+		if err := l.noteSuccessor(ctx, req); err != nil {
+			return nil, toStatus(err)
+		}
+		return &treev1.RemindResponse{}, nil
+	}
 	r := &reminder{l: l, req: req, resp: &treev1.RemindResponse{}}
 	n.trust.renew(n.Catalog())
 	if err := r.takeRevocations(ctx); err != nil {
 		return nil, toStatus(err)
 	}
-	if err := r.takePurges(ctx); err != nil {
+	verified := r.verifiedRecords()
+	if err := r.takePurges(ctx, verified); err != nil {
 		return nil, toStatus(err)
+	}
+	if err := r.holdRepositories(ctx); err != nil {
+		return nil, toStatus(err)
+	}
+	if snap := n.Catalog(); recovery.IsPending(snap.Recovery()) {
+		l.answersFor(snap).collect(snap, req, verified)
 	}
 	if n.cfg.headquarters() { // another parent may still have the table of the old epoch
 		r.resp.AccessVersion = n.Catalog().Access().GetVersion()
@@ -171,40 +221,70 @@ func (r *reminder) takeRevocations(ctx context.Context) error {
 	defer r.l.reminded.Unlock()
 	keys, _ := n.trust.known()
 	own, invalid := n.Catalog().Access(), keys.VerifyAccess(reported, n.cfg.Env.Now())
-	for _, lost := range lostRevocations(reported, own) {
+	for _, revocation := range lostRevocations(reported, own) {
 		if invalid != nil {
 			r.skip("revocations", invalid)
 			break
 		}
 		// The author of the table stays, since that person administers a table that has only grants.
-		if err := r.repeat(ctx, "the revocation of "+lost.GetId(), own.GetChangedBy(), &catalogv1.Change{
-			Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{Revocation: lost}}}); err != nil {
+		if err := r.repeat(ctx, "the revocation of "+revocation.GetId(), own.GetChangedBy(), &catalogv1.Change{
+			Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{Revocation: revocation}}}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *reminder) takePurges(ctx context.Context) error {
-	n := r.l.n
+// verifiedRecords returns the records of the request that headquarters has signed for the child and the groups below it.
+func (r *reminder) verifiedRecords() (verified []*catalogv1.Record) {
+	n, child := r.l.n, r.req.GetGroup()
 	keys, _ := n.trust.known()
-	var verified []*catalogv1.Record
 	var invalid error
 	for _, rec := range r.req.GetRecords() {
-		if err := keys.VerifyRecord(rec, r.req.GetGroup(), n.cfg.Env.Now()); err != nil {
+		err := keys.VerifyRecord(rec, child, n.cfg.Env.Now())
+		if err == nil && lost.HasRollouts(rec) {
+			for g := range n.Catalog().Groups() {
+				if grouppath.Below(g.GetPath(), child) {
+					err = cmp.Or(err, keys.VerifyRecord(rec, g.GetPath(), n.cfg.Env.Now()))
+				}
+			}
+		}
+		if err != nil {
 			invalid = err
 			continue
 		}
 		verified = append(verified, rec)
+	}
+	if invalid != nil {
+		r.skip("records and purges", invalid)
+	}
+	return verified
+}
+
+// holdRepositories lets the pushes wait that a lost policy might have staged.
+func (r *reminder) holdRepositories(ctx context.Context) error {
+	snap := r.l.n.Catalog()
+	if !snap.Founded() || snap.Recovery() == nil {
+		return nil
+	}
+	return r.l.changeRecovery(ctx, actor, func(state *catalogv1.Recovery) {
+		for _, rec := range r.req.GetRecords() {
+			if catalog.RefOf(rec).Validate() == nil && catalog.MayHave(snap.Access(), r.req.GetGroup(), rec.GetRepository()) {
+				hold(state, snap, rec)
+			}
+		}
+	})
+}
+
+func (r *reminder) takePurges(ctx context.Context, verified []*catalogv1.Record) error {
+	n := r.l.n
+	for _, rec := range verified {
 		if u, by := lostPurge(n.Catalog(), rec); u != nil {
 			if err := r.repeat(ctx, "the purge of "+catalog.RefOf(rec).String(), by,
 				&catalogv1.Change{Kind: &catalogv1.Change_Unpublish{Unpublish: u}}); err != nil {
 				return err
 			}
 		}
-	}
-	if invalid != nil {
-		r.skip("purges", invalid)
 	}
 	for _, rec := range verified {
 		if image := purgedImage(n.Catalog(), rec); image != "" {
@@ -250,7 +330,8 @@ func lostPurge(snap *catalog.Snapshot, rec *catalogv1.Record) (_ *catalogv1.Unpu
 		return nil, ""
 	}
 	u := &catalogv1.Unpublish{Repository: rec.GetRepository(), Tag: rec.GetTag(), Expect: current.GetRevision(), Purge: true,
-		Target: rec.GetTarget()}
+		Target: rec.GetTarget(), Decided: lost.ChangeOf(rec)}
+	u.Decided.Revision-- // the record may be a corrected push that followed the purge
 	if catalog.Purges(rec, catalog.PinnedDigest(rec.GetTag())) {
 		return u, rec.GetPublishedBy()
 	}
@@ -346,7 +427,7 @@ func (n *Node) EpochLoss(epoch string) string {
 	if len(refs) > 0 {
 		lost = append(lost, fmt.Sprintf("%s (%s)", phrase.Count(len(refs), "record"), phrase.List(refs, maxNamedLosses)))
 	}
-	if len(moved) > 0 {
+	if len(moved) > 0 && snap.Level() < recovery.Level {
 		lost = append(lost, "the current image of "+phrase.List(moved, maxNamedLosses)+", which may go back to an older one")
 	}
 	if len(images) > 0 {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"iter"
 	"runtime"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -14,6 +15,8 @@ import (
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/rules/pull"
 	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree/internal/lost"
+	"github.com/fanout-io/fanout/pkg/trust"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -25,8 +28,8 @@ const (
 )
 
 // RestoreCatalog restores a saved catalog at the root of a headquarters that has published nothing. It
-// returns the position at which the new epoch begins. Groups that are not beyond that position continue by
-// themselves. The restore is first tried on an empty state machine.
+// returns the position at which the new epoch begins. The restore is first tried on an empty state machine. It
+// then waits a short time for what the groups know, and finishes as FinishRestore does, if that needs no person.
 //
 // After ErrNotRoot nothing was done. ErrRefused gives the reason why the catalog can't be restored. After any
 // other error the catalog may be partly restored, and nothing can be published until the caller restores it
@@ -42,6 +45,28 @@ func (n *Node) RestoreCatalog(ctx context.Context, actor string,
 // The trial is over before the restore begins, so only one copy of the catalog is in memory.
 func (n *Node) RestoreRecords(ctx context.Context, actor string, saved *catalog.Snapshot,
 	records iter.Seq2[*catalogv1.Record, error]) (*catalogv1.Position, error) {
+	changed, stop := n.Watch()
+	defer stop()
+	at, err := n.restore(ctx, actor, saved, records, catalogv1.Recovery_PHASE_FINISHING)
+	for err == nil && n.Catalog().Recovery().GetPhase() == catalogv1.Recovery_PHASE_FINISHING {
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return at, nil // the root finishes without the caller
+		}
+	}
+	return at, err
+}
+
+// BeginRestore is RestoreRecords for a restore that only FinishRestore ends.
+func (n *Node) BeginRestore(ctx context.Context, actor string, saved *catalog.Snapshot,
+	records iter.Seq2[*catalogv1.Record, error]) (*catalogv1.Position, error) {
+	return n.restore(ctx, actor, saved, records, catalogv1.Recovery_PHASE_WAITING)
+}
+
+// restore writes a saved catalog to the log, and leaves headquarters in a phase.
+func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapshot,
+	records iter.Seq2[*catalogv1.Record, error], phase catalogv1.Recovery_Phase) (*catalogv1.Position, error) {
 	if !n.cfg.headquarters() {
 		return nil, refused("group %s follows %s: a catalog is restored at headquarters, %s", n.cfg.Group,
 			grouppath.Parent(n.cfg.Group), grouppath.Headquarters(n.cfg.Group))
@@ -53,12 +78,20 @@ func (n *Node) RestoreRecords(ctx context.Context, actor string, saved *catalog.
 	if err := restorable(saved); err != nil {
 		return nil, err
 	}
+	if err := l.restoring.Lock(ctx); err != nil {
+		return nil, err
+	}
+	defer l.restoring.Unlock()
 	settings, err := n.restoredSettings(l, saved)
 	if err != nil {
 		return nil, err
 	}
 	id, epoch := randomID(), randomID()
-	parts := restoreParts(saved, records, settings, n.cfg.Group, id, epoch)
+	state := n.newRecovery(saved)
+	if !saved.Founded() {
+		records = n.adoptedRecords(saved, records, state)
+	}
+	parts := restoreParts(saved, records, settings, n.cfg.Group, &catalogv1.RestoreCatalog{Id: id, Epoch: epoch, Recovery: state})
 	total, err := n.tryRestore(ctx, actor, parts)
 	if err != nil {
 		return nil, err
@@ -88,7 +121,67 @@ func (n *Node) RestoreRecords(ctx context.Context, actor string, saved *catalog.
 				"not complete: %w", done, total, err)
 		}
 	}
+	if n.Catalog().Recovery() != nil { // otherwise a member is too old, and the restore is finished
+		if err := l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) { r.Phase = phase }); err != nil {
+			return nil, fmt.Errorf("%w: the restore may not be complete, so repeat it: %v", ErrUnknownOutcome, err)
+		}
+	}
 	return &catalogv1.Position{Epoch: epoch, Revision: saved.Position().GetRevision(), Sum: saved.Position().GetSum()}, nil
+}
+
+// newRecovery returns the state in which the restore of a saved catalog begins.
+func (n *Node) newRecovery(saved *catalog.Snapshot) *catalogv1.Recovery {
+	state := &catalogv1.Recovery{
+		Phase: catalogv1.Recovery_PHASE_LOADING, Held: slices.Clone(saved.Recovery().GetHeld()),
+		Succession:      saved.Recovery().GetSuccession(),
+		FormerAddresses: slices.Concat(saved.Recovery().GetFormerAddresses(), n.Catalog().Recovery().GetFormerAddresses()),
+	}
+	for _, m := range saved.Members() {
+		if saved.Founded() && !isWildcard(m.GetFabricAddress()) {
+			state.FormerAddresses = append(state.FormerAddresses, m.GetFabricAddress())
+		}
+	}
+	state.FormerAddresses = slices.Compact(slices.Sorted(slices.Values(state.FormerAddresses)))
+	return state
+}
+
+// adoptedRecords converts the records of a group below for headquarters, and notes in state which repositories may have
+// had a policy. It refuses a record that differs from what a key of this headquarters has signed.
+func (n *Node) adoptedRecords(
+	saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], state *catalogv1.Recovery,
+) iter.Seq2[*catalogv1.Record, error] {
+	var keys *trust.Document
+	if n.cfg.Trust.Signing != nil {
+		if _, signed, err := n.cfg.Trust.Signing(); err == nil {
+			keys, _ = trust.OpenDocument(n.cfg.Trust.Roots, signed) // status reports keys that can't be used
+		}
+	}
+	return func(yield func(*catalogv1.Record, error) bool) {
+		for rec, err := range records {
+			if err == nil && keys != nil && keys.Names(rec.GetSignature().GetKeyId()) {
+				err = n.verifyAdopted(keys, rec)
+			}
+			hold(state, saved, rec)
+			if !yield(lost.Adopted(rec, n.cfg.Group), err) {
+				return
+			}
+		}
+		keys = nil // the trial has verified them
+	}
+}
+
+// verifyAdopted verifies a record for each group that it names.
+func (n *Node) verifyAdopted(keys *trust.Document, rec *catalogv1.Record) error {
+	groups := []string{n.cfg.Group}
+	for _, release := range rec.GetReleases() {
+		groups = append(groups, release.GetGroups()...)
+	}
+	for _, group := range groups {
+		if err := keys.VerifyRecord(rec, group, n.cfg.Env.Now()); errors.Is(err, trust.ErrForged) {
+			return refused("the record of %s: %v; adopt the catalog of another group", catalog.RefOf(rec), err)
+		}
+	}
+	return nil
 }
 
 // tryRestore applies the parts of a restore to an empty state machine, and counts them.
@@ -178,8 +271,10 @@ func restoreRefusal(err error) error {
 }
 
 // restoreParts splits a saved catalog into changes, and appends some. Groups that are not below this one are left out.
+// end has the values that do not come from the saved catalog.
 func restoreParts(saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, error], after []*catalogv1.Change,
-	group, id, epoch string) iter.Seq2[*catalogv1.Change, error] {
+	group string, end *catalogv1.RestoreCatalog) iter.Seq2[*catalogv1.Change, error] {
+	id := end.GetId()
 	return func(send func(*catalogv1.Change, error) bool) {
 		part := &catalogv1.RestoreCatalog{Id: id, Begin: true}
 		items, size, more := 0, 0, true
@@ -217,10 +312,10 @@ func restoreParts(saved *catalog.Snapshot, records iter.Seq2[*catalogv1.Record, 
 		at := saved.Position()
 		part.Policies, part.Freeze = saved.Policies(), freezeOf(saved, group)
 		part.Released, part.PrunedEarly = saved.AllReleased(), saved.PrunedEarly()
-		part.End, part.Epoch, part.Pruned = true, epoch, saved.Pruned()
+		part.End, part.Epoch, part.Pruned, part.Recovery = true, end.GetEpoch(), saved.Pruned(), end.GetRecovery()
 		part.Ancestors = append(append([]*catalogv1.Ancestor{}, saved.Ancestors()...), &catalogv1.Ancestor{
 			Position: &catalogv1.Position{Epoch: at.GetEpoch(), Revision: at.GetRevision(), Sum: at.GetSum()},
-			Whole:    saved.Whole(),
+			Whole:    saved.Whole(), Adopted: !saved.Founded(),
 		})
 		yield(restoreChange(part), nil)
 		for _, c := range after {
@@ -293,7 +388,7 @@ func (n *Node) AcceptEpoch(ctx context.Context, actor, epoch string) (string, *c
 // lose: headquarters was created again before it published anything.
 func (a *attachClient) acceptIfEmpty(ctx context.Context, w *treev1.Welcome) {
 	epoch, snap := w.GetPosition().GetEpoch(), a.l.n.Catalog()
-	if !w.GetForeignEpoch() || snap.Len() > 0 || epoch == snap.Position().GetEpoch() || epoch == snap.Accepted() {
+	if !w.GetForeignEpoch() || w.GetRecovering() || snap.Len() > 0 || epoch == snap.Position().GetEpoch() || epoch == snap.Accepted() {
 		return
 	}
 	if table := snap.Access(); len(table.GetRevocations()) > 0 && ancestorOf(w.GetAncestors(), table.GetEpoch()) == nil {

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/transport/liveness"
 	"github.com/fanout-io/fanout/pkg/identity"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -38,13 +39,22 @@ func (n *Node) Register(r grpc.ServiceRegistrar) {
 // answer.
 func (s *service) Identify(ctx context.Context, _ *treev1.IdentifyRequest) (*treev1.IdentifyResponse, error) {
 	own := s.n.identity()
+	snap := s.n.Catalog()
+	own.Epoch = new(snap.Position().GetEpoch())
+	isReplaced := recovery.IsReplaced(snap.Recovery())
+	if isReplaced {
+		own.Epoch = new("")
+	}
 	caller, secure := identity.PeerID(ctx)
 	switch {
 	case !secure || caller.IsSite() && caller.Group == own.GetGroup():
 		return own, nil
 	case caller.IsSite() && grouppath.Below(caller.Group, own.GetGroup()):
+		if isReplaced {
+			own.Root = "" // so that the child looks for the successor
+		}
 		return &treev1.IdentifyResponse{Site: own.GetSite(), Group: own.GetGroup(), Root: own.GetRoot(),
-			FabricAddress: own.GetFabricAddress()}, nil
+			FabricAddress: own.GetFabricAddress(), Epoch: own.Epoch}, nil
 	}
 	return nil, toStatus(refused("%s is not a site of %s or of a group below it", caller, own.GetGroup()))
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/lru"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/notify"
 	"github.com/fanout-io/fanout/pkg/trust"
@@ -126,7 +127,7 @@ func (s *trustState) take(t *treev1.Trust) error {
 	}
 	newest, err := document.OpenNewest(t.Newest, s.cfg.Env.Now())
 	told := &treev1.Trust{Document: signed, Newest: t.Newest}
-	if err != nil || s.newest != nil && newest.At.Before(s.newest.At) && len(s.cfg.Trust.Roots) > 0 {
+	if err != nil || isOlder(newest, s.newest) && len(s.cfg.Trust.Roots) > 0 {
 		newest, told.Newest = s.newest, s.told.GetNewest()
 	}
 	if proto.Equal(told, s.told) {
@@ -137,6 +138,14 @@ func (s *trustState) take(t *treev1.Trust) error {
 	}
 	s.document, s.newest, s.told = document, newest, told
 	return errors.Join(err, s.store())
+}
+
+// isOlder reports whether a signed revision is older than a known one. The clocks of two headquarters do not count.
+func isOlder(told, known *trust.Newest) bool {
+	if known == nil || succeeds(told, known.Epoch) {
+		return false
+	}
+	return told.At.Before(known.At)
 }
 
 // store writes what this member knows. s.mu is held.
@@ -163,7 +172,8 @@ func (s *trustState) renew(snap *catalog.Snapshot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now, every := s.cfg.Env.Now(), s.cfg.Timeouts.Newest/10
-	same := s.signer != nil && s.newest != nil && s.newest.Epoch == snap.Position().GetEpoch()
+	same := s.signer != nil && s.newest != nil && s.newest.Epoch == snap.Position().GetEpoch() &&
+		s.newest.Succession == successionOf(snap)
 	if now.Sub(s.asked).Abs() < every && (same || s.err != nil) {
 		return
 	}
@@ -189,6 +199,7 @@ func (s *trustState) sign(snap *catalog.Snapshot, now time.Time) error {
 		return fmt.Errorf("trust.key: key %s is no longer valid: copy the file from another member", signer.ID())
 	}
 	newest := trust.NewestOf(snap.Position(), snap.Ancestors(), now, s.cfg.Timeouts.Newest)
+	newest.Succession, newest.Replaces = successionOf(snap), snap.Recovery().GetReplaces()
 	data, err := newest.Sign(signer)
 	if err != nil {
 		return err
@@ -199,6 +210,14 @@ func (s *trustState) sign(snap *catalog.Snapshot, now time.Time) error {
 	s.signer, s.document, s.newest = signer, d, newest
 	s.told = &treev1.Trust{Document: signed, Newest: data}
 	return s.store()
+}
+
+// successionOf returns the number that a headquarters signs. It is 0 until its restore is finished.
+func successionOf(snap *catalog.Snapshot) uint32 {
+	if recovery.IsPending(snap.Recovery()) {
+		return 0
+	}
+	return snap.Recovery().GetSuccession()
 }
 
 // signedKey identifies a signature. Only records with releases are signed for each child.

@@ -17,6 +17,11 @@ type Newest struct {
 	Revision uint64 `json:"revision"`
 	// Earlier are the epochs that this one continues, with their last revisions.
 	Earlier []Epoch `json:"earlier,omitempty"`
+	// Succession counts the finished restores that have led to this epoch. If it is set, groups that are beyond the last
+	// revision of an earlier epoch may follow.
+	Succession uint32 `json:"succession,omitempty"`
+	// Replaces are the epochs of other successors, whose groups may follow, too.
+	Replaces []string `json:"replaces,omitempty"`
 	// At is when it was signed, by the clock of headquarters, and Ends until when it is valid.
 	At   time.Time `json:"at"`
 	Ends time.Time `json:"ends"`

@@ -7179,7 +7179,9 @@ type RestoreCatalogResponse struct {
 	// revision at which the catalog continues.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// records is the number of restored records, including tombstones.
-	Records       uint64 `protobuf:"varint,4,opt,name=records,proto3" json:"records,omitempty"`
+	Records uint64 `protobuf:"varint,4,opt,name=records,proto3" json:"records,omitempty"`
+	// report says what was taken back from the groups. Absent: an older agent.
+	Report        *v1.RecoveryReport `protobuf:"bytes,5,opt,name=report,proto3" json:"report,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7242,11 +7244,20 @@ func (x *RestoreCatalogResponse) GetRecords() uint64 {
 	return 0
 }
 
+func (x *RestoreCatalogResponse) GetReport() *v1.RecoveryReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
 // AcceptEpochRequest names the epoch to accept.
 type AcceptEpochRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// epoch to accept. Empty means the one that the parent offers now.
-	Epoch         string `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Epoch string `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// move_back gives up the tags and settings of the group that are newer than the backup of headquarters.
+	MoveBack      bool `protobuf:"varint,2,opt,name=move_back,json=moveBack,proto3" json:"move_back,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7286,6 +7297,13 @@ func (x *AcceptEpochRequest) GetEpoch() string {
 		return x.Epoch
 	}
 	return ""
+}
+
+func (x *AcceptEpochRequest) GetMoveBack() bool {
+	if x != nil {
+		return x.MoveBack
+	}
+	return false
 }
 
 // AcceptEpochResponse names the new epoch and the one it replaces.
@@ -13818,6 +13836,98 @@ func (x *LinkSample) GetBudget() int64 {
 	return 0
 }
 
+// FinishRestoreRequest finishes the restore of headquarters.
+type FinishRestoreRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// order says how.
+	Order         *v1.RecoveryOrder `protobuf:"bytes,1,opt,name=order,proto3" json:"order,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishRestoreRequest) Reset() {
+	*x = FinishRestoreRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishRestoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishRestoreRequest) ProtoMessage() {}
+
+func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishRestoreRequest.ProtoReflect.Descriptor instead.
+func (*FinishRestoreRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+}
+
+func (x *FinishRestoreRequest) GetOrder() *v1.RecoveryOrder {
+	if x != nil {
+		return x.Order
+	}
+	return nil
+}
+
+// FinishRestoreResponse describes the restore.
+type FinishRestoreResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// report is what the groups know.
+	Report        *v1.RecoveryReport `protobuf:"bytes,1,opt,name=report,proto3" json:"report,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinishRestoreResponse) Reset() {
+	*x = FinishRestoreResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinishRestoreResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinishRestoreResponse) ProtoMessage() {}
+
+func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinishRestoreResponse.ProtoReflect.Descriptor instead.
+func (*FinishRestoreResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+}
+
+func (x *FinishRestoreResponse) GetReport() *v1.RecoveryReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
 // Now describes what some waves show now.
 type VersionChange_Now struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -13837,7 +13947,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13849,7 +13959,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13915,7 +14025,7 @@ type RegionalRollout_Ref struct {
 
 func (x *RegionalRollout_Ref) Reset() {
 	*x = RegionalRollout_Ref{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13927,7 +14037,7 @@ func (x *RegionalRollout_Ref) String() string {
 func (*RegionalRollout_Ref) ProtoMessage() {}
 
 func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13979,7 +14089,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13991,7 +14101,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14632,14 +14742,16 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x13SaveCatalogResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"+\n" +
 	"\x15RestoreCatalogRequest\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"x\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"\xb0\x01\n" +
 	"\x16RestoreCatalogResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\tR\x05epoch\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
-	"\arecords\x18\x04 \x01(\x04R\arecords\"*\n" +
+	"\arecords\x18\x04 \x01(\x04R\arecords\x126\n" +
+	"\x06report\x18\x05 \x01(\v2\x1e.fanout.tree.v1.RecoveryReportR\x06report\"G\n" +
 	"\x12AcceptEpochRequest\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"z\n" +
+	"\x05epoch\x18\x01 \x01(\tR\x05epoch\x12\x1b\n" +
+	"\tmove_back\x18\x02 \x01(\bR\bmoveBack\"z\n" +
 	"\x13AcceptEpochResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\tR\x05epoch\x12\x12\n" +
 	"\x04held\x18\x02 \x01(\tR\x04held\x12#\n" +
@@ -15138,7 +15250,11 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"LinkSample\x120\n" +
 	"\x05start\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05start\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x16\n" +
-	"\x06budget\x18\x03 \x01(\x03R\x06budget2\x87*\n" +
+	"\x06budget\x18\x03 \x01(\x03R\x06budget\"K\n" +
+	"\x14FinishRestoreRequest\x123\n" +
+	"\x05order\x18\x01 \x01(\v2\x1d.fanout.tree.v1.RecoveryOrderR\x05order\"O\n" +
+	"\x15FinishRestoreResponse\x126\n" +
+	"\x06report\x18\x01 \x01(\v2\x1e.fanout.tree.v1.RecoveryReportR\x06report2\xe7*\n" +
 	"\fAdminService\x12N\n" +
 	"\aPublish\x12\x1f.fanout.admin.v1.PublishRequest\x1a .fanout.admin.v1.PublishResponse0\x01\x12E\n" +
 	"\x04Tree\x12\x1c.fanout.admin.v1.TreeRequest\x1a\x1d.fanout.admin.v1.TreeResponse0\x01\x12H\n" +
@@ -15175,7 +15291,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vForgetGroup\x12#.fanout.admin.v1.ForgetGroupRequest\x1a$.fanout.admin.v1.ForgetGroupResponse\x12Z\n" +
 	"\vSaveCatalog\x12#.fanout.admin.v1.SaveCatalogRequest\x1a$.fanout.admin.v1.SaveCatalogResponse0\x01\x12c\n" +
 	"\x0eRestoreCatalog\x12&.fanout.admin.v1.RestoreCatalogRequest\x1a'.fanout.admin.v1.RestoreCatalogResponse(\x01\x12X\n" +
-	"\vAcceptEpoch\x12#.fanout.admin.v1.AcceptEpochRequest\x1a$.fanout.admin.v1.AcceptEpochResponse\x12X\n" +
+	"\vAcceptEpoch\x12#.fanout.admin.v1.AcceptEpochRequest\x1a$.fanout.admin.v1.AcceptEpochResponse\x12^\n" +
+	"\rFinishRestore\x12%.fanout.admin.v1.FinishRestoreRequest\x1a&.fanout.admin.v1.FinishRestoreResponse\x12X\n" +
 	"\vAcceptClock\x12#.fanout.admin.v1.AcceptClockRequest\x1a$.fanout.admin.v1.AcceptClockResponse\x12[\n" +
 	"\fStartRollout\x12$.fanout.admin.v1.StartRolloutRequest\x1a%.fanout.admin.v1.StartRolloutResponse\x12Q\n" +
 	"\bRollouts\x12 .fanout.admin.v1.RolloutsRequest\x1a!.fanout.admin.v1.RolloutsResponse0\x01\x12[\n" +
@@ -15218,7 +15335,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 177)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 179)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*ProbeRegistryRequest)(nil),      // 0: fanout.admin.v1.ProbeRegistryRequest
 	(*ProbeRegistryResponse)(nil),     // 1: fanout.admin.v1.ProbeRegistryResponse
@@ -15389,392 +15506,401 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*LinkBudget)(nil),                // 166: fanout.admin.v1.LinkBudget
 	(*LinkBacklog)(nil),               // 167: fanout.admin.v1.LinkBacklog
 	(*LinkSample)(nil),                // 168: fanout.admin.v1.LinkSample
-	nil,                               // 169: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                               // 170: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	nil,                               // 171: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),         // 172: fanout.admin.v1.VersionChange.Now
-	nil,                               // 173: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*RegionalRollout_Ref)(nil),       // 174: fanout.admin.v1.RegionalRollout.Ref
-	nil,                               // 175: fanout.admin.v1.RegionalRollout.GroupsEntry
-	(*SetFreezeResponse_Shorter)(nil), // 176: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*v1.Trouble)(nil),                // 177: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),       // 178: google.protobuf.Duration
-	(*v11.Descriptor)(nil),            // 179: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 180: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                 // 181: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),             // 182: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),         // 183: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                // 184: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                   // 185: fanout.tree.v1.Disk
-	(*v1.Shadow)(nil),                 // 186: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),           // 187: fanout.tree.v1.RegistryName
-	(*v1.Expiry)(nil),                 // 188: fanout.tree.v1.Expiry
-	(*v1.Sentence)(nil),               // 189: fanout.tree.v1.Sentence
-	(*v1.AuthorityKeys)(nil),          // 190: fanout.tree.v1.AuthorityKeys
-	(*v1.BlobProgress)(nil),           // 191: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 192: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 193: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 194: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 195: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 196: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 197: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),               // 198: fanout.catalog.v1.Episode
-	(*v11.Partial)(nil),               // 199: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 200: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 201: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 202: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 203: fanout.catalog.v1.FreezeException
-	(*v11.PullAccount)(nil),           // 204: fanout.catalog.v1.PullAccount
-	(*v11.JoinToken)(nil),             // 205: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 206: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),           // 207: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),          // 208: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 209: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 210: fanout.transfer.v1.Priority
+	(*FinishRestoreRequest)(nil),      // 169: fanout.admin.v1.FinishRestoreRequest
+	(*FinishRestoreResponse)(nil),     // 170: fanout.admin.v1.FinishRestoreResponse
+	nil,                               // 171: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                               // 172: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	nil,                               // 173: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),         // 174: fanout.admin.v1.VersionChange.Now
+	nil,                               // 175: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*RegionalRollout_Ref)(nil),       // 176: fanout.admin.v1.RegionalRollout.Ref
+	nil,                               // 177: fanout.admin.v1.RegionalRollout.GroupsEntry
+	(*SetFreezeResponse_Shorter)(nil), // 178: fanout.admin.v1.SetFreezeResponse.Shorter
+	(*v1.Trouble)(nil),                // 179: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),       // 180: google.protobuf.Duration
+	(*v11.Descriptor)(nil),            // 181: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 182: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                 // 183: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),             // 184: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),         // 185: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                // 186: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                   // 187: fanout.tree.v1.Disk
+	(*v1.Shadow)(nil),                 // 188: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),           // 189: fanout.tree.v1.RegistryName
+	(*v1.Expiry)(nil),                 // 190: fanout.tree.v1.Expiry
+	(*v1.Sentence)(nil),               // 191: fanout.tree.v1.Sentence
+	(*v1.AuthorityKeys)(nil),          // 192: fanout.tree.v1.AuthorityKeys
+	(*v1.BlobProgress)(nil),           // 193: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 194: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 195: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 196: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 197: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 198: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 199: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),               // 200: fanout.catalog.v1.Episode
+	(*v1.RecoveryReport)(nil),         // 201: fanout.tree.v1.RecoveryReport
+	(*v11.Partial)(nil),               // 202: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 203: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 204: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 205: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 206: fanout.catalog.v1.FreezeException
+	(*v11.PullAccount)(nil),           // 207: fanout.catalog.v1.PullAccount
+	(*v11.JoinToken)(nil),             // 208: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 209: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),           // 210: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),          // 211: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 212: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 213: fanout.transfer.v1.Priority
+	(*v1.RecoveryOrder)(nil),          // 214: fanout.tree.v1.RecoveryOrder
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
 	2,   // 1: fanout.admin.v1.ProbeRegistryResponse.member:type_name -> fanout.admin.v1.RegistryUser
 	7,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	177, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	178, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	179, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	180, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	9,   // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
 	19,  // 6: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	179, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	179, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	180, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	180, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	181, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	181, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	182, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	182, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 11: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	181, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	182, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	183, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	180, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	183, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	184, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	185, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	182, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	16,  // 16: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	180, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	169, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	184, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	180, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	182, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	171, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	186, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	182, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
 	14,  // 21: fanout.admin.v1.TreeGroup.mixed_projects:type_name -> fanout.admin.v1.MixedProject
 	15,  // 22: fanout.admin.v1.TreeGroup.lost_tags:type_name -> fanout.admin.v1.LostTags
-	180, // 23: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
-	180, // 24: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	185, // 25: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	185, // 26: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	180, // 27: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	180, // 28: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	177, // 29: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	180, // 30: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	186, // 31: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	187, // 32: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	180, // 33: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	188, // 34: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	189, // 35: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	177, // 36: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
-	190, // 37: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	180, // 38: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	182, // 23: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
+	182, // 24: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	187, // 25: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	187, // 26: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	182, // 27: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	182, // 28: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	179, // 29: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	182, // 30: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	188, // 31: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	189, // 32: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	182, // 33: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	190, // 34: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	191, // 35: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	179, // 36: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
+	192, // 37: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	182, // 38: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	19,  // 39: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	181, // 40: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	182, // 41: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	183, // 42: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	180, // 43: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	180, // 44: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	177, // 45: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	180, // 46: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	189, // 47: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	180, // 48: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	183, // 40: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	184, // 41: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	185, // 42: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	182, // 43: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	182, // 44: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	179, // 45: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	182, // 46: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	191, // 47: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	182, // 48: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
 	22,  // 49: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
 	19,  // 50: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	177, // 51: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	180, // 52: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	179, // 51: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	182, // 52: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
 	25,  // 53: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	182, // 54: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	189, // 55: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	189, // 56: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	180, // 57: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	180, // 58: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	177, // 59: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	191, // 60: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	180, // 61: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	180, // 62: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	184, // 54: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	191, // 55: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	191, // 56: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	182, // 57: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	182, // 58: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	179, // 59: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	193, // 60: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	182, // 61: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	182, // 62: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
 	26,  // 63: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	189, // 64: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	180, // 65: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	180, // 66: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	191, // 64: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	182, // 65: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	182, // 66: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
 	29,  // 67: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	30,  // 68: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	180, // 69: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	180, // 70: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	182, // 69: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	182, // 70: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 71: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	192, // 72: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	194, // 72: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
 	13,  // 73: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
 	21,  // 74: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	193, // 75: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	195, // 75: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
 	19,  // 76: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
 	54,  // 77: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	194, // 78: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	195, // 79: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	196, // 78: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	197, // 79: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
 	36,  // 80: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
 	41,  // 81: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
 	29,  // 82: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	193, // 83: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	196, // 84: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	197, // 85: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	195, // 83: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	198, // 84: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	199, // 85: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
 	158, // 86: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	180, // 87: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	180, // 88: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	180, // 89: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	180, // 90: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	189, // 91: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
-	180, // 92: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	178, // 93: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	198, // 94: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	180, // 95: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	180, // 96: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	180, // 97: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	170, // 98: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	182, // 87: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	182, // 88: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	182, // 89: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	182, // 90: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	191, // 91: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
+	182, // 92: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	180, // 93: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	200, // 94: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	182, // 95: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	182, // 96: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	182, // 97: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	172, // 98: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
 	41,  // 99: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	180, // 100: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	180, // 101: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	180, // 102: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	180, // 103: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	180, // 104: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	182, // 100: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	182, // 101: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	182, // 102: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	182, // 103: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	182, // 104: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
 	47,  // 105: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
 	101, // 106: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	54,  // 107: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
 	55,  // 108: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
 	55,  // 109: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	180, // 110: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	182, // 110: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
 	55,  // 111: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	180, // 112: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	182, // 112: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
 	61,  // 113: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
 	60,  // 114: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	180, // 115: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	182, // 115: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
 	41,  // 116: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
 	41,  // 117: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	196, // 118: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	192, // 119: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	192, // 120: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	199, // 121: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	192, // 122: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	84,  // 123: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	85,  // 124: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	86,  // 125: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	87,  // 126: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	95,  // 127: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	171, // 128: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	94,  // 129: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	89,  // 130: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	200, // 131: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	194, // 132: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	102, // 133: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	100, // 134: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	101, // 135: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	98,  // 136: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	180, // 137: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	99,  // 138: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	172, // 139: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	180, // 140: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	95,  // 141: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	106, // 142: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	95,  // 143: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	194, // 144: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	180, // 145: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	111, // 146: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	173, // 147: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	110, // 148: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	174, // 149: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	175, // 150: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
-	19,  // 151: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	194, // 152: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	195, // 153: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	195, // 154: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	195, // 155: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	201, // 156: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	201, // 157: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	202, // 158: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	202, // 159: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	202, // 160: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	180, // 161: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	180, // 162: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	180, // 163: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	203, // 164: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	184, // 165: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	176, // 166: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	184, // 167: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	204, // 168: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
-	204, // 169: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
-	178, // 170: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	178, // 171: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	205, // 172: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	205, // 173: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	206, // 174: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	206, // 175: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	195, // 176: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	148, // 177: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	207, // 178: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	202, // 179: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	150, // 180: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	153, // 181: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	159, // 182: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	116, // 183: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	120, // 184: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	125, // 185: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	156, // 186: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	153, // 187: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	208, // 188: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	208, // 189: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	206, // 190: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	206, // 191: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	209, // 192: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	209, // 193: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	180, // 194: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	165, // 195: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	30,  // 196: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	166, // 197: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	166, // 198: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	167, // 199: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	168, // 200: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	180, // 201: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	209, // 202: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	210, // 203: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	180, // 204: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	180, // 205: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	180, // 206: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	99,  // 207: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	180, // 208: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	8,   // 209: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 210: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	17,  // 211: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	20,  // 212: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	23,  // 213: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	27,  // 214: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	163, // 215: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	145, // 216: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	154, // 217: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	156, // 218: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	147, // 219: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	151, // 220: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	159, // 221: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	161, // 222: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	31,  // 223: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	33,  // 224: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	35,  // 225: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	37,  // 226: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	39,  // 227: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	42,  // 228: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	46,  // 229: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	48,  // 230: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	50,  // 231: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	52,  // 232: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	56,  // 233: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	58,  // 234: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	62,  // 235: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	64,  // 236: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	66,  // 237: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	68,  // 238: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	72,  // 239: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	70,  // 240: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	74,  // 241: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	76,  // 242: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	78,  // 243: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	44,  // 244: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	96,  // 245: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	108, // 246: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	112, // 247: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	114, // 248: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	116, // 249: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	118, // 250: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	120, // 251: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	122, // 252: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	125, // 253: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	127, // 254: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	131, // 255: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	132, // 256: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	134, // 257: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	137, // 258: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	139, // 259: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	141, // 260: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	143, // 261: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	129, // 262: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	80,  // 263: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	82,  // 264: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	88,  // 265: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	90,  // 266: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	92,  // 267: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	105, // 268: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	103, // 269: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 270: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 271: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 272: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	10,  // 273: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 274: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	18,  // 275: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	21,  // 276: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	24,  // 277: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	28,  // 278: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	164, // 279: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	146, // 280: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	155, // 281: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	157, // 282: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	149, // 283: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	152, // 284: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	160, // 285: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	162, // 286: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	32,  // 287: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	34,  // 288: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	36,  // 289: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	38,  // 290: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	40,  // 291: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	43,  // 292: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	47,  // 293: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	49,  // 294: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	51,  // 295: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	53,  // 296: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	57,  // 297: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	59,  // 298: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	63,  // 299: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	65,  // 300: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	67,  // 301: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	69,  // 302: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	73,  // 303: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	71,  // 304: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	75,  // 305: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	77,  // 306: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	79,  // 307: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	45,  // 308: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	97,  // 309: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	109, // 310: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	113, // 311: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	115, // 312: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	117, // 313: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	119, // 314: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	121, // 315: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	123, // 316: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	126, // 317: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	128, // 318: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	136, // 319: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	133, // 320: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	135, // 321: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	138, // 322: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	140, // 323: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	142, // 324: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	144, // 325: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	130, // 326: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	81,  // 327: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	83,  // 328: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	89,  // 329: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	91,  // 330: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	93,  // 331: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	107, // 332: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	104, // 333: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 334: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 335: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 336: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	273, // [273:337] is the sub-list for method output_type
-	209, // [209:273] is the sub-list for method input_type
-	209, // [209:209] is the sub-list for extension type_name
-	209, // [209:209] is the sub-list for extension extendee
-	0,   // [0:209] is the sub-list for field type_name
+	198, // 118: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	201, // 119: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	194, // 120: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	194, // 121: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	202, // 122: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	194, // 123: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	84,  // 124: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	85,  // 125: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	86,  // 126: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	87,  // 127: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	95,  // 128: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	173, // 129: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	94,  // 130: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	89,  // 131: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
+	203, // 132: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	196, // 133: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	102, // 134: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	100, // 135: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	101, // 136: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	98,  // 137: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	182, // 138: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	99,  // 139: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	174, // 140: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	182, // 141: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	95,  // 142: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	106, // 143: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	95,  // 144: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	196, // 145: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	182, // 146: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	111, // 147: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	175, // 148: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	110, // 149: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	176, // 150: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	177, // 151: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	19,  // 152: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	196, // 153: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	197, // 154: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	197, // 155: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	197, // 156: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	204, // 157: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	204, // 158: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	205, // 159: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	205, // 160: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	205, // 161: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	182, // 162: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	182, // 163: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	182, // 164: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	206, // 165: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	186, // 166: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	178, // 167: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	186, // 168: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	207, // 169: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
+	207, // 170: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
+	180, // 171: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	180, // 172: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	208, // 173: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	208, // 174: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	209, // 175: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	209, // 176: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	197, // 177: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	148, // 178: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	210, // 179: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	205, // 180: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	150, // 181: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	153, // 182: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	159, // 183: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	116, // 184: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	120, // 185: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	125, // 186: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	156, // 187: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	153, // 188: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	211, // 189: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	211, // 190: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	209, // 191: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	209, // 192: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	212, // 193: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	212, // 194: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	182, // 195: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	165, // 196: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	30,  // 197: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	166, // 198: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	166, // 199: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	167, // 200: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	168, // 201: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	182, // 202: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	212, // 203: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	213, // 204: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	182, // 205: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	182, // 206: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	214, // 207: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
+	201, // 208: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	182, // 209: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	99,  // 210: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	182, // 211: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	8,   // 212: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 213: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	17,  // 214: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	20,  // 215: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	23,  // 216: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	27,  // 217: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	163, // 218: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	145, // 219: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	154, // 220: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	156, // 221: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	147, // 222: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	151, // 223: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	159, // 224: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	161, // 225: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	31,  // 226: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	33,  // 227: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	35,  // 228: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	37,  // 229: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	39,  // 230: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	42,  // 231: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	46,  // 232: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	48,  // 233: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	50,  // 234: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	52,  // 235: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	56,  // 236: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	58,  // 237: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	62,  // 238: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	64,  // 239: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	66,  // 240: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	68,  // 241: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	72,  // 242: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	70,  // 243: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	74,  // 244: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	76,  // 245: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	78,  // 246: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	169, // 247: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	44,  // 248: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	96,  // 249: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	108, // 250: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	112, // 251: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	114, // 252: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	116, // 253: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	118, // 254: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	120, // 255: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	122, // 256: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	125, // 257: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	127, // 258: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	131, // 259: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	132, // 260: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	134, // 261: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	137, // 262: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	139, // 263: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	141, // 264: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	143, // 265: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	129, // 266: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	80,  // 267: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	82,  // 268: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	88,  // 269: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	90,  // 270: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	92,  // 271: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	105, // 272: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	103, // 273: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 274: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 275: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 276: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	10,  // 277: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 278: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	18,  // 279: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	21,  // 280: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	24,  // 281: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	28,  // 282: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	164, // 283: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	146, // 284: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	155, // 285: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	157, // 286: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	149, // 287: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	152, // 288: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	160, // 289: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	162, // 290: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	32,  // 291: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	34,  // 292: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	36,  // 293: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	38,  // 294: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	40,  // 295: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	43,  // 296: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	47,  // 297: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	49,  // 298: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	51,  // 299: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	53,  // 300: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	57,  // 301: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	59,  // 302: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	63,  // 303: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	65,  // 304: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	67,  // 305: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	69,  // 306: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	73,  // 307: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	71,  // 308: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	75,  // 309: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	77,  // 310: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	79,  // 311: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	170, // 312: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	45,  // 313: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	97,  // 314: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	109, // 315: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	113, // 316: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	115, // 317: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	117, // 318: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	119, // 319: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	121, // 320: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	123, // 321: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	126, // 322: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	128, // 323: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	136, // 324: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	133, // 325: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	135, // 326: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	138, // 327: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	140, // 328: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	142, // 329: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	144, // 330: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	130, // 331: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	81,  // 332: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	83,  // 333: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	89,  // 334: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	91,  // 335: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	93,  // 336: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	107, // 337: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	104, // 338: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 339: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 340: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 341: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	277, // [277:342] is the sub-list for method output_type
+	212, // [212:277] is the sub-list for method input_type
+	212, // [212:212] is the sub-list for extension type_name
+	212, // [212:212] is the sub-list for extension extendee
+	0,   // [0:212] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -15797,7 +15923,7 @@ func file_fanout_admin_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   177,
+			NumMessages:   179,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

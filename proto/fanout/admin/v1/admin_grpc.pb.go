@@ -56,6 +56,7 @@ const (
 	AdminService_SaveCatalog_FullMethodName       = "/fanout.admin.v1.AdminService/SaveCatalog"
 	AdminService_RestoreCatalog_FullMethodName    = "/fanout.admin.v1.AdminService/RestoreCatalog"
 	AdminService_AcceptEpoch_FullMethodName       = "/fanout.admin.v1.AdminService/AcceptEpoch"
+	AdminService_FinishRestore_FullMethodName     = "/fanout.admin.v1.AdminService/FinishRestore"
 	AdminService_AcceptClock_FullMethodName       = "/fanout.admin.v1.AdminService/AcceptClock"
 	AdminService_StartRollout_FullMethodName      = "/fanout.admin.v1.AdminService/StartRollout"
 	AdminService_Rollouts_FullMethodName          = "/fanout.admin.v1.AdminService/Rollouts"
@@ -190,6 +191,9 @@ type AdminServiceClient interface {
 	RestoreCatalog(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[RestoreCatalogRequest, RestoreCatalogResponse], error)
 	// AcceptEpoch lets this group follow a catalog that does not continue the one it has.
 	AcceptEpoch(ctx context.Context, in *AcceptEpochRequest, opts ...grpc.CallOption) (*AcceptEpochResponse, error)
+	// FinishRestore reports what the groups know beyond the backup of a restored headquarters, takes that back, and lets
+	// them follow.
+	FinishRestore(ctx context.Context, in *FinishRestoreRequest, opts ...grpc.CallOption) (*FinishRestoreResponse, error)
 	// AcceptClock makes this agent believe the clock of its machine. It is not forwarded.
 	AcceptClock(ctx context.Context, in *AcceptClockRequest, opts ...grpc.CallOption) (*AcceptClockResponse, error)
 	// StartRollout starts a rollout, which promotes refs. With dry_run, it only returns what it would do.
@@ -704,6 +708,16 @@ func (c *adminServiceClient) AcceptEpoch(ctx context.Context, in *AcceptEpochReq
 	return out, nil
 }
 
+func (c *adminServiceClient) FinishRestore(ctx context.Context, in *FinishRestoreRequest, opts ...grpc.CallOption) (*FinishRestoreResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FinishRestoreResponse)
+	err := c.cc.Invoke(ctx, AdminService_FinishRestore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) AcceptClock(ctx context.Context, in *AcceptClockRequest, opts ...grpc.CallOption) (*AcceptClockResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AcceptClockResponse)
@@ -1142,6 +1156,9 @@ type AdminServiceServer interface {
 	RestoreCatalog(grpc.ClientStreamingServer[RestoreCatalogRequest, RestoreCatalogResponse]) error
 	// AcceptEpoch lets this group follow a catalog that does not continue the one it has.
 	AcceptEpoch(context.Context, *AcceptEpochRequest) (*AcceptEpochResponse, error)
+	// FinishRestore reports what the groups know beyond the backup of a restored headquarters, takes that back, and lets
+	// them follow.
+	FinishRestore(context.Context, *FinishRestoreRequest) (*FinishRestoreResponse, error)
 	// AcceptClock makes this agent believe the clock of its machine. It is not forwarded.
 	AcceptClock(context.Context, *AcceptClockRequest) (*AcceptClockResponse, error)
 	// StartRollout starts a rollout, which promotes refs. With dry_run, it only returns what it would do.
@@ -1344,6 +1361,9 @@ func (UnimplementedAdminServiceServer) RestoreCatalog(grpc.ClientStreamingServer
 }
 func (UnimplementedAdminServiceServer) AcceptEpoch(context.Context, *AcceptEpochRequest) (*AcceptEpochResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AcceptEpoch not implemented")
+}
+func (UnimplementedAdminServiceServer) FinishRestore(context.Context, *FinishRestoreRequest) (*FinishRestoreResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FinishRestore not implemented")
 }
 func (UnimplementedAdminServiceServer) AcceptClock(context.Context, *AcceptClockRequest) (*AcceptClockResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AcceptClock not implemented")
@@ -2023,6 +2043,24 @@ func _AdminService_AcceptEpoch_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_FinishRestore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FinishRestoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).FinishRestore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_FinishRestore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).FinishRestore(ctx, req.(*FinishRestoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_AcceptClock_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(AcceptClockRequest)
 	if err := dec(in); err != nil {
@@ -2624,6 +2662,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "AcceptEpoch",
 			Handler:    _AdminService_AcceptEpoch_Handler,
+		},
+		{
+			MethodName: "FinishRestore",
+			Handler:    _AdminService_FinishRestore_Handler,
 		},
 		{
 			MethodName: "AcceptClock",

@@ -270,6 +270,67 @@ func (RolloutStep_Kind) EnumDescriptor() ([]byte, []int) {
 	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{79, 0}
 }
 
+// Phase is the state of a headquarters. Only in PHASE_UNSPECIFIED does it publish, and serve its groups.
+type Recovery_Phase int32
+
+const (
+	// PHASE_UNSPECIFIED means that no restore is under way.
+	Recovery_PHASE_UNSPECIFIED Recovery_Phase = 0
+	// PHASE_LOADING means that the saved settings are still being written.
+	Recovery_PHASE_LOADING Recovery_Phase = 1
+	// PHASE_WAITING means that the groups report what they know, until a person finishes the restore.
+	Recovery_PHASE_WAITING Recovery_Phase = 2
+	// PHASE_FINISHING is like PHASE_WAITING, but the leader finishes by itself.
+	Recovery_PHASE_FINISHING Recovery_Phase = 3
+	// PHASE_REPLACED means that a group has followed a successor of this headquarters.
+	Recovery_PHASE_REPLACED Recovery_Phase = 4
+)
+
+// Enum value maps for Recovery_Phase.
+var (
+	Recovery_Phase_name = map[int32]string{
+		0: "PHASE_UNSPECIFIED",
+		1: "PHASE_LOADING",
+		2: "PHASE_WAITING",
+		3: "PHASE_FINISHING",
+		4: "PHASE_REPLACED",
+	}
+	Recovery_Phase_value = map[string]int32{
+		"PHASE_UNSPECIFIED": 0,
+		"PHASE_LOADING":     1,
+		"PHASE_WAITING":     2,
+		"PHASE_FINISHING":   3,
+		"PHASE_REPLACED":    4,
+	}
+)
+
+func (x Recovery_Phase) Enum() *Recovery_Phase {
+	p := new(Recovery_Phase)
+	*p = x
+	return p
+}
+
+func (x Recovery_Phase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Recovery_Phase) Descriptor() protoreflect.EnumDescriptor {
+	return file_fanout_catalog_v1_catalog_proto_enumTypes[3].Descriptor()
+}
+
+func (Recovery_Phase) Type() protoreflect.EnumType {
+	return &file_fanout_catalog_v1_catalog_proto_enumTypes[3]
+}
+
+func (x Recovery_Phase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Recovery_Phase.Descriptor instead.
+func (Recovery_Phase) EnumDescriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{101, 0}
+}
+
 // Descriptor identifies content, as defined in the OCI image specification, "OCI Content Descriptors".
 type Descriptor struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -580,8 +641,15 @@ type Lifecycle struct {
 	// promoted_for_all_at is promoted_at of the last rollout that has become the base. It applies to the groups that no
 	// release names. Otherwise it is like promoted_at.
 	PromotedForAllAt *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=promoted_for_all_at,json=promotedForAllAt,proto3" json:"promoted_for_all_at,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// decisions date the images of the record that were chosen before the last restore of headquarters. An image without
+	// an entry is as new as the record. They are not signed, like promoted_at. They only decide whether a site keeps a
+	// tag that it has, or moves it to a signed image. Feature level 10.
+	Decisions []*Decision `protobuf:"bytes,30,rep,name=decisions,proto3" json:"decisions,omitempty"`
+	// withdrawn are the last images of the record that were rolled back after a restore of headquarters. Otherwise they
+	// are like decisions.
+	Withdrawn     []*Decision `protobuf:"bytes,31,rep,name=withdrawn,proto3" json:"withdrawn,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Lifecycle) Reset() {
@@ -666,6 +734,20 @@ func (x *Lifecycle) GetPromotedAt() *timestamppb.Timestamp {
 func (x *Lifecycle) GetPromotedForAllAt() *timestamppb.Timestamp {
 	if x != nil {
 		return x.PromotedForAllAt
+	}
+	return nil
+}
+
+func (x *Lifecycle) GetDecisions() []*Decision {
+	if x != nil {
+		return x.Decisions
+	}
+	return nil
+}
+
+func (x *Lifecycle) GetWithdrawn() []*Decision {
+	if x != nil {
+		return x.Withdrawn
 	}
 	return nil
 }
@@ -804,7 +886,9 @@ type Ancestor struct {
 	// position is the last position in the earlier epoch. Its scope is empty.
 	Position *Position `protobuf:"bytes,1,opt,name=position,proto3" json:"position,omitempty"`
 	// whole means that the next epoch began with all records of this one. Feature level 5.
-	Whole         bool `protobuf:"varint,2,opt,name=whole,proto3" json:"whole,omitempty"`
+	Whole bool `protobuf:"varint,2,opt,name=whole,proto3" json:"whole,omitempty"`
+	// adopted means that the records came from a group below headquarters, so their releases lack the other groups.
+	Adopted       bool `protobuf:"varint,3,opt,name=adopted,proto3" json:"adopted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -849,6 +933,13 @@ func (x *Ancestor) GetPosition() *Position {
 func (x *Ancestor) GetWhole() bool {
 	if x != nil {
 		return x.Whole
+	}
+	return false
+}
+
+func (x *Ancestor) GetAdopted() bool {
+	if x != nil {
+		return x.Adopted
 	}
 	return false
 }
@@ -2405,6 +2496,8 @@ type Change struct {
 	//	*Change_SetPullAccess
 	//	*Change_NoteFreezes
 	//	*Change_NoteEpisodes
+	//	*Change_SetRecovery
+	//	*Change_TakeBack
 	Kind          isChange_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2825,6 +2918,24 @@ func (x *Change) GetNoteEpisodes() *NoteEpisodes {
 	return nil
 }
 
+func (x *Change) GetSetRecovery() *SetRecovery {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_SetRecovery); ok {
+			return x.SetRecovery
+		}
+	}
+	return nil
+}
+
+func (x *Change) GetTakeBack() *TakeBack {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_TakeBack); ok {
+			return x.TakeBack
+		}
+	}
+	return nil
+}
+
 type isChange_Kind interface {
 	isChange_Kind()
 }
@@ -3040,6 +3151,16 @@ type Change_NoteEpisodes struct {
 	NoteEpisodes *NoteEpisodes `protobuf:"bytes,140,opt,name=note_episodes,json=noteEpisodes,proto3,oneof"`
 }
 
+type Change_SetRecovery struct {
+	// set_recovery needs feature level 10.
+	SetRecovery *SetRecovery `protobuf:"bytes,150,opt,name=set_recovery,json=setRecovery,proto3,oneof"`
+}
+
+type Change_TakeBack struct {
+	// take_back needs feature level 10.
+	TakeBack *TakeBack `protobuf:"bytes,151,opt,name=take_back,json=takeBack,proto3,oneof"`
+}
+
 func (*Change_Found) isChange_Kind() {}
 
 func (*Change_Publish) isChange_Kind() {}
@@ -3123,6 +3244,10 @@ func (*Change_SetPullAccess) isChange_Kind() {}
 func (*Change_NoteFreezes) isChange_Kind() {}
 
 func (*Change_NoteEpisodes) isChange_Kind() {}
+
+func (*Change_SetRecovery) isChange_Kind() {}
+
+func (*Change_TakeBack) isChange_Kind() {}
 
 // ApplySettings changes settings of several kinds in one step. It is refused as a whole if one of its changes is
 // refused, or if the settings are no longer those that its author has read.
@@ -3657,7 +3782,9 @@ type Unpublish struct {
 	// already. Feature level 5.
 	Purge bool `protobuf:"varint,20,opt,name=purge,proto3" json:"purge,omitempty"`
 	// target is the image to purge if the ref is that of a pin and has no record.
-	Target        *Descriptor `protobuf:"bytes,21,opt,name=target,proto3" json:"target,omitempty"`
+	Target *Descriptor `protobuf:"bytes,21,opt,name=target,proto3" json:"target,omitempty"`
+	// decided is set if the change repeats a purge that a restore has lost. Feature level 10.
+	Decided       *Decision `protobuf:"bytes,30,opt,name=decided,proto3" json:"decided,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3751,6 +3878,13 @@ func (x *Unpublish) GetPurge() bool {
 func (x *Unpublish) GetTarget() *Descriptor {
 	if x != nil {
 		return x.Target
+	}
+	return nil
+}
+
+func (x *Unpublish) GetDecided() *Decision {
+	if x != nil {
+		return x.Decided
 	}
 	return nil
 }
@@ -5055,7 +5189,9 @@ type RestoreCatalog struct {
 	// released are the release files that were applied. They are set in the last part. Feature level 3.
 	Released []*Released `protobuf:"bytes,20,rep,name=released,proto3" json:"released,omitempty"`
 	// pruned_early is the revision of the last early prune. It is set in the last part. Feature level 5.
-	PrunedEarly   uint64 `protobuf:"varint,40,opt,name=pruned_early,json=prunedEarly,proto3" json:"pruned_early,omitempty"`
+	PrunedEarly uint64 `protobuf:"varint,40,opt,name=pruned_early,json=prunedEarly,proto3" json:"pruned_early,omitempty"`
+	// recovery comes with the last part. Feature level 10.
+	Recovery      *Recovery `protobuf:"bytes,150,opt,name=recovery,proto3" json:"recovery,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5179,6 +5315,13 @@ func (x *RestoreCatalog) GetPrunedEarly() uint64 {
 		return x.PrunedEarly
 	}
 	return 0
+}
+
+func (x *RestoreCatalog) GetRecovery() *Recovery {
+	if x != nil {
+		return x.Recovery
+	}
+	return nil
 }
 
 // SnapshotItem is one message of a snapshot. A snapshot is a stream of delimited messages: a header, then the
@@ -5522,7 +5665,9 @@ type SnapshotHeader struct {
 	// difference means that the current resync is a difference. Feature level 5.
 	Difference bool `protobuf:"varint,112,opt,name=difference,proto3" json:"difference,omitempty"`
 	// pruned_early is the revision of the last early prune. Feature level 5.
-	PrunedEarly   uint64 `protobuf:"varint,113,opt,name=pruned_early,json=prunedEarly,proto3" json:"pruned_early,omitempty"`
+	PrunedEarly uint64 `protobuf:"varint,113,opt,name=pruned_early,json=prunedEarly,proto3" json:"pruned_early,omitempty"`
+	// recovery is as in SetRecovery.
+	Recovery      *Recovery `protobuf:"bytes,150,opt,name=recovery,proto3" json:"recovery,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5758,6 +5903,13 @@ func (x *SnapshotHeader) GetPrunedEarly() uint64 {
 		return x.PrunedEarly
 	}
 	return 0
+}
+
+func (x *SnapshotHeader) GetRecovery() *Recovery {
+	if x != nil {
+		return x.Recovery
+	}
+	return nil
 }
 
 // ResyncSeen lists refs that the current resync has sent so far.
@@ -9556,6 +9708,298 @@ func (x *FrozenReport) GetSince() *timestamppb.Timestamp {
 	return nil
 }
 
+// Decision says in which change an image was chosen for a tag, or withdrawn from it.
+type Decision struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// digest is that of the image. Empty: the tag should not exist.
+	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	// epoch is the epoch of the change. Empty: it is older than all others.
+	Epoch string `protobuf:"bytes,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// revision is that of the change. It may be later than the backup of that epoch.
+	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Decision) Reset() {
+	*x = Decision{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[100]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Decision) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Decision) ProtoMessage() {}
+
+func (x *Decision) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[100]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Decision.ProtoReflect.Descriptor instead.
+func (*Decision) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{100}
+}
+
+func (x *Decision) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *Decision) GetEpoch() string {
+	if x != nil {
+		return x.Epoch
+	}
+	return ""
+}
+
+func (x *Decision) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+// Recovery is what a group stores about a restore of headquarters.
+type Recovery struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// phase applies at headquarters.
+	Phase Recovery_Phase `protobuf:"varint,1,opt,name=phase,proto3,enum=fanout.catalog.v1.Recovery_Phase" json:"phase,omitempty"`
+	// succession counts the finished restores that have led to this headquarters.
+	Succession uint32 `protobuf:"varint,2,opt,name=succession,proto3" json:"succession,omitempty"`
+	// replaces are the epochs of other successors that a person has decided against.
+	Replaces []string `protobuf:"bytes,3,rep,name=replaces,proto3" json:"replaces,omitempty"`
+	// former_addresses are the fabric addresses of the headquarters that was saved.
+	FormerAddresses []string `protobuf:"bytes,4,rep,name=former_addresses,json=formerAddresses,proto3" json:"former_addresses,omitempty"`
+	// held are repositories that may have lost a policy. Their pushes wait while they have none.
+	Held []string `protobuf:"bytes,5,rep,name=held,proto3" json:"held,omitempty"`
+	// without_policies means that a person has confirmed that no policy is missing.
+	WithoutPolicies bool `protobuf:"varint,6,opt,name=without_policies,json=withoutPolicies,proto3" json:"without_policies,omitempty"`
+	// successor is the fabric address of the headquarters that has replaced this one.
+	Successor string `protobuf:"bytes,7,opt,name=successor,proto3" json:"successor,omitempty"`
+	// move_back_to applies below headquarters. It is the epoch for which a person has given up all that is newer.
+	MoveBackTo    string `protobuf:"bytes,8,opt,name=move_back_to,json=moveBackTo,proto3" json:"move_back_to,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Recovery) Reset() {
+	*x = Recovery{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[101]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Recovery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Recovery) ProtoMessage() {}
+
+func (x *Recovery) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[101]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
+func (*Recovery) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{101}
+}
+
+func (x *Recovery) GetPhase() Recovery_Phase {
+	if x != nil {
+		return x.Phase
+	}
+	return Recovery_PHASE_UNSPECIFIED
+}
+
+func (x *Recovery) GetSuccession() uint32 {
+	if x != nil {
+		return x.Succession
+	}
+	return 0
+}
+
+func (x *Recovery) GetReplaces() []string {
+	if x != nil {
+		return x.Replaces
+	}
+	return nil
+}
+
+func (x *Recovery) GetFormerAddresses() []string {
+	if x != nil {
+		return x.FormerAddresses
+	}
+	return nil
+}
+
+func (x *Recovery) GetHeld() []string {
+	if x != nil {
+		return x.Held
+	}
+	return nil
+}
+
+func (x *Recovery) GetWithoutPolicies() bool {
+	if x != nil {
+		return x.WithoutPolicies
+	}
+	return false
+}
+
+func (x *Recovery) GetSuccessor() string {
+	if x != nil {
+		return x.Successor
+	}
+	return ""
+}
+
+func (x *Recovery) GetMoveBackTo() string {
+	if x != nil {
+		return x.MoveBackTo
+	}
+	return ""
+}
+
+// SetRecovery replaces the Recovery of a group.
+type SetRecovery struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// expect is the value that the proposer has read.
+	Expect *Recovery `protobuf:"bytes,1,opt,name=expect,proto3" json:"expect,omitempty"`
+	// recovery is the new value.
+	Recovery      *Recovery `protobuf:"bytes,2,opt,name=recovery,proto3" json:"recovery,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetRecovery) Reset() {
+	*x = SetRecovery{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[102]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetRecovery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetRecovery) ProtoMessage() {}
+
+func (x *SetRecovery) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[102]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetRecovery.ProtoReflect.Descriptor instead.
+func (*SetRecovery) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{102}
+}
+
+func (x *SetRecovery) GetExpect() *Recovery {
+	if x != nil {
+		return x.Expect
+	}
+	return nil
+}
+
+func (x *SetRecovery) GetRecovery() *Recovery {
+	if x != nil {
+		return x.Recovery
+	}
+	return nil
+}
+
+// TakeBack gives a restored headquarters a record that it has published after its backup.
+type TakeBack struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// record has the image of all groups as its base, and at most the release of a staged push.
+	Record *Record `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
+	// decided is when that base was chosen.
+	Decided *Decision `protobuf:"bytes,2,opt,name=decided,proto3" json:"decided,omitempty"`
+	// keep_rollouts means that the restored record gives all groups that image already, so its rollouts stay.
+	KeepRollouts  bool `protobuf:"varint,3,opt,name=keep_rollouts,json=keepRollouts,proto3" json:"keep_rollouts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TakeBack) Reset() {
+	*x = TakeBack{}
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[103]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TakeBack) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TakeBack) ProtoMessage() {}
+
+func (x *TakeBack) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_catalog_proto_msgTypes[103]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TakeBack.ProtoReflect.Descriptor instead.
+func (*TakeBack) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{103}
+}
+
+func (x *TakeBack) GetRecord() *Record {
+	if x != nil {
+		return x.Record
+	}
+	return nil
+}
+
+func (x *TakeBack) GetDecided() *Decision {
+	if x != nil {
+		return x.Decided
+	}
+	return nil
+}
+
+func (x *TakeBack) GetKeepRollouts() bool {
+	if x != nil {
+		return x.KeepRollouts
+	}
+	return false
+}
+
 var File_fanout_catalog_v1_catalog_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
@@ -9590,7 +10034,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"max_freeze\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\tmaxFreeze\x12/\n" +
 	"\x13removal_traceparent\x18\x10 \x01(\tR\x12removalTraceparent\x12:\n" +
 	"\tsignature\x18\x14 \x01(\v2\x1c.fanout.catalog.v1.SignatureR\tsignature\x12:\n" +
-	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\xd3\x03\n" +
+	"\tlifecycle\x18\x15 \x01(\v2\x1c.fanout.catalog.v1.LifecycleR\tlifecycle\"\xc9\x04\n" +
 	"\tLifecycle\x129\n" +
 	"\n" +
 	"ordered_at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\torderedAt\x129\n" +
@@ -9603,7 +10047,9 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\furgent_until\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\vurgentUntil\x12;\n" +
 	"\vpromoted_at\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"promotedAt\x12I\n" +
-	"\x13promoted_for_all_at\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\x10promotedForAllAt\";\n" +
+	"\x13promoted_for_all_at\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\x10promotedForAllAt\x129\n" +
+	"\tdecisions\x18\x1e \x03(\v2\x1b.fanout.catalog.v1.DecisionR\tdecisions\x129\n" +
+	"\twithdrawn\x18\x1f \x03(\v2\x1b.fanout.catalog.v1.DecisionR\twithdrawn\";\n" +
 	"\x05Index\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1a\n" +
 	"\bchildren\x18\x02 \x03(\tR\bchildren\"d\n" +
@@ -9611,10 +10057,11 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\tR\x05epoch\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\fR\x03sum\x12\x14\n" +
-	"\x05scope\x18\x04 \x01(\tR\x05scope\"Y\n" +
+	"\x05scope\x18\x04 \x01(\tR\x05scope\"s\n" +
 	"\bAncestor\x127\n" +
 	"\bposition\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x12\x14\n" +
-	"\x05whole\x18\x02 \x01(\bR\x05whole\"\x92\x01\n" +
+	"\x05whole\x18\x02 \x01(\bR\x05whole\x12\x18\n" +
+	"\aadopted\x18\x03 \x01(\bR\aadopted\"\x92\x01\n" +
 	"\fSubscription\x12\"\n" +
 	"\frepositories\x18\x01 \x03(\tR\frepositories\x12\x18\n" +
 	"\aexclude\x18\x02 \x03(\tR\aexclude\x12\x12\n" +
@@ -9729,7 +10176,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05level\x18\x04 \x01(\rR\x05level\x12!\n" +
 	"\ftime_doubted\x18\x05 \x01(\bR\vtimeDoubted\x12\x1a\n" +
 	"\bchecksum\x18\n" +
-	" \x01(\tR\bchecksum\"\xc7\x16\n" +
+	" \x01(\tR\bchecksum\"\xca\x17\n" +
 	"\x06Change\x120\n" +
 	"\x05found\x18\x01 \x01(\v2\x18.fanout.catalog.v1.FoundH\x00R\x05found\x126\n" +
 	"\apublish\x18\x02 \x01(\v2\x1a.fanout.catalog.v1.PublishH\x00R\apublish\x12<\n" +
@@ -9777,7 +10224,9 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x0eapply_settings\x18o \x01(\v2 .fanout.catalog.v1.ApplySettingsH\x00R\rapplySettings\x12J\n" +
 	"\x0fset_pull_access\x18p \x01(\v2 .fanout.catalog.v1.SetPullAccessH\x00R\rsetPullAccess\x12D\n" +
 	"\fnote_freezes\x18\x82\x01 \x01(\v2\x1e.fanout.catalog.v1.NoteFreezesH\x00R\vnoteFreezes\x12G\n" +
-	"\rnote_episodes\x18\x8c\x01 \x01(\v2\x1f.fanout.catalog.v1.NoteEpisodesH\x00R\fnoteEpisodesB\x06\n" +
+	"\rnote_episodes\x18\x8c\x01 \x01(\v2\x1f.fanout.catalog.v1.NoteEpisodesH\x00R\fnoteEpisodes\x12D\n" +
+	"\fset_recovery\x18\x96\x01 \x01(\v2\x1e.fanout.catalog.v1.SetRecoveryH\x00R\vsetRecovery\x12;\n" +
+	"\ttake_back\x18\x97\x01 \x01(\v2\x1b.fanout.catalog.v1.TakeBackH\x00R\btakeBackB\x06\n" +
 	"\x04kind\"\xbf\x01\n" +
 	"\rApplySettings\x123\n" +
 	"\achanges\x18\x01 \x03(\v2\x19.fanout.catalog.v1.ChangeR\achanges\x12%\n" +
@@ -9817,7 +10266,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05until\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x12\x1d\n" +
 	"\n" +
-	"all_groups\x18\x03 \x01(\bR\tallGroups\"\x94\x02\n" +
+	"all_groups\x18\x03 \x01(\bR\tallGroups\"\xcb\x02\n" +
 	"\tUnpublish\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06expect\x18\x02 \x01(\x04R\x06expect\x12\x1e\n" +
@@ -9829,7 +10278,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bobserved\x18\x06 \x01(\bR\bobserved\x12 \n" +
 	"\vtraceparent\x18\a \x01(\tR\vtraceparent\x12\x14\n" +
 	"\x05purge\x18\x14 \x01(\bR\x05purge\x125\n" +
-	"\x06target\x18\x15 \x01(\v2\x1d.fanout.catalog.v1.DescriptorR\x06target\"\xdf\x03\n" +
+	"\x06target\x18\x15 \x01(\v2\x1d.fanout.catalog.v1.DescriptorR\x06target\x125\n" +
+	"\adecided\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.DecisionR\adecided\"\xdf\x03\n" +
 	"\x06Import\x123\n" +
 	"\arecords\x18\x01 \x03(\v2\x19.fanout.catalog.v1.RecordR\arecords\x127\n" +
 	"\bposition\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.PositionR\bposition\x129\n" +
@@ -9930,7 +10380,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x04site\x18\x03 \x01(\tR\x04site\x12\x18\n" +
 	"\arestore\x18\x04 \x01(\bR\arestore\"#\n" +
 	"\vAcceptEpoch\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\x96\x04\n" +
+	"\x05epoch\x18\x01 \x01(\tR\x05epoch\"\xd0\x04\n" +
 	"\x0eRestoreCatalog\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x123\n" +
 	"\arecords\x18\x02 \x03(\v2\x19.fanout.catalog.v1.RecordR\arecords\x120\n" +
@@ -9945,7 +10395,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x03(\v2\x19.fanout.catalog.v1.PolicyR\bpolicies\x121\n" +
 	"\x06freeze\x18\v \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\x127\n" +
 	"\breleased\x18\x14 \x03(\v2\x1b.fanout.catalog.v1.ReleasedR\breleased\x12!\n" +
-	"\fpruned_early\x18( \x01(\x04R\vprunedEarly\"\x98\x06\n" +
+	"\fpruned_early\x18( \x01(\x04R\vprunedEarly\x128\n" +
+	"\brecovery\x18\x96\x01 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\"\x98\x06\n" +
 	"\fSnapshotItem\x12;\n" +
 	"\x06header\x18\x01 \x01(\v2!.fanout.catalog.v1.SnapshotHeaderH\x00R\x06header\x123\n" +
 	"\x06record\x18\x02 \x01(\v2\x19.fanout.catalog.v1.RecordH\x00R\x06record\x123\n" +
@@ -9962,7 +10413,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\n" +
 	"frozen_tag\x18\x1f \x01(\v2\x1c.fanout.catalog.v1.FrozenTagH\x00R\tfrozenTag\x126\n" +
 	"\aepisode\x18( \x01(\v2\x1a.fanout.catalog.v1.EpisodeH\x00R\aepisodeB\x06\n" +
-	"\x04kind\"\xc3\n" +
+	"\x04kind\"\xfd\n" +
 	"\n" +
 	"\x0eSnapshotHeader\x12\x16\n" +
 	"\x06format\x18\x01 \x01(\rR\x06format\x127\n" +
@@ -9996,7 +10447,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\n" +
 	"difference\x18p \x01(\bR\n" +
 	"difference\x12!\n" +
-	"\fpruned_early\x18q \x01(\x04R\vprunedEarly\" \n" +
+	"\fpruned_early\x18q \x01(\x04R\vprunedEarly\x128\n" +
+	"\brecovery\x18\x96\x01 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\" \n" +
 	"\n" +
 	"ResyncSeen\x12\x12\n" +
 	"\x04refs\x18\x01 \x03(\tR\x04refs\"?\n" +
@@ -10347,7 +10799,36 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\fFrozenReport\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x120\n" +
-	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since*v\n" +
+	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"T\n" +
+	"\bDecision\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\tR\x05epoch\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\x98\x03\n" +
+	"\bRecovery\x127\n" +
+	"\x05phase\x18\x01 \x01(\x0e2!.fanout.catalog.v1.Recovery.PhaseR\x05phase\x12\x1e\n" +
+	"\n" +
+	"succession\x18\x02 \x01(\rR\n" +
+	"succession\x12\x1a\n" +
+	"\breplaces\x18\x03 \x03(\tR\breplaces\x12)\n" +
+	"\x10former_addresses\x18\x04 \x03(\tR\x0fformerAddresses\x12\x12\n" +
+	"\x04held\x18\x05 \x03(\tR\x04held\x12)\n" +
+	"\x10without_policies\x18\x06 \x01(\bR\x0fwithoutPolicies\x12\x1c\n" +
+	"\tsuccessor\x18\a \x01(\tR\tsuccessor\x12 \n" +
+	"\fmove_back_to\x18\b \x01(\tR\n" +
+	"moveBackTo\"m\n" +
+	"\x05Phase\x12\x15\n" +
+	"\x11PHASE_UNSPECIFIED\x10\x00\x12\x11\n" +
+	"\rPHASE_LOADING\x10\x01\x12\x11\n" +
+	"\rPHASE_WAITING\x10\x02\x12\x13\n" +
+	"\x0fPHASE_FINISHING\x10\x03\x12\x12\n" +
+	"\x0ePHASE_REPLACED\x10\x04\"{\n" +
+	"\vSetRecovery\x123\n" +
+	"\x06expect\x18\x01 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\x06expect\x127\n" +
+	"\brecovery\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\"\x99\x01\n" +
+	"\bTakeBack\x121\n" +
+	"\x06record\x18\x01 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\x125\n" +
+	"\adecided\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.DecisionR\adecided\x12#\n" +
+	"\rkeep_rollouts\x18\x03 \x01(\bR\fkeepRollouts*v\n" +
 	"\bObstacle\x12\x18\n" +
 	"\x14OBSTACLE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rOBSTACLE_NONE\x10\x01\x12\x13\n" +
@@ -10367,376 +10848,393 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 	return file_fanout_catalog_v1_catalog_proto_rawDescData
 }
 
-var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 104)
+var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 108)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Obstacle)(0),                 // 0: fanout.catalog.v1.Obstacle
 	(Cover_Kind)(0),               // 1: fanout.catalog.v1.Cover.Kind
 	(RolloutStep_Kind)(0),         // 2: fanout.catalog.v1.RolloutStep.Kind
-	(*Descriptor)(nil),            // 3: fanout.catalog.v1.Descriptor
-	(*Record)(nil),                // 4: fanout.catalog.v1.Record
-	(*Lifecycle)(nil),             // 5: fanout.catalog.v1.Lifecycle
-	(*Index)(nil),                 // 6: fanout.catalog.v1.Index
-	(*Position)(nil),              // 7: fanout.catalog.v1.Position
-	(*Ancestor)(nil),              // 8: fanout.catalog.v1.Ancestor
-	(*Subscription)(nil),          // 9: fanout.catalog.v1.Subscription
-	(*TagFilter)(nil),             // 10: fanout.catalog.v1.TagFilter
-	(*TagRule)(nil),               // 11: fanout.catalog.v1.TagRule
-	(*KeepRule)(nil),              // 12: fanout.catalog.v1.KeepRule
-	(*Partial)(nil),               // 13: fanout.catalog.v1.Partial
-	(*Holding)(nil),               // 14: fanout.catalog.v1.Holding
-	(*Scope)(nil),                 // 15: fanout.catalog.v1.Scope
-	(*Member)(nil),                // 16: fanout.catalog.v1.Member
-	(*GroupSettings)(nil),         // 17: fanout.catalog.v1.GroupSettings
-	(*GroupConfigs)(nil),          // 18: fanout.catalog.v1.GroupConfigs
-	(*GroupConfig)(nil),           // 19: fanout.catalog.v1.GroupConfig
-	(*PullRules)(nil),             // 20: fanout.catalog.v1.PullRules
-	(*GroupValues)(nil),           // 21: fanout.catalog.v1.GroupValues
-	(*Patterns)(nil),              // 22: fanout.catalog.v1.Patterns
-	(*SetGroupConfigs)(nil),       // 23: fanout.catalog.v1.SetGroupConfigs
-	(*PublishSettings)(nil),       // 24: fanout.catalog.v1.PublishSettings
-	(*DriftSettings)(nil),         // 25: fanout.catalog.v1.DriftSettings
-	(*Group)(nil),                 // 26: fanout.catalog.v1.Group
-	(*GroupSite)(nil),             // 27: fanout.catalog.v1.GroupSite
-	(*Command)(nil),               // 28: fanout.catalog.v1.Command
-	(*Change)(nil),                // 29: fanout.catalog.v1.Change
-	(*ApplySettings)(nil),         // 30: fanout.catalog.v1.ApplySettings
-	(*ReplaceRecords)(nil),        // 31: fanout.catalog.v1.ReplaceRecords
-	(*ReplaceRecord)(nil),         // 32: fanout.catalog.v1.ReplaceRecord
-	(*SetLevel)(nil),              // 33: fanout.catalog.v1.SetLevel
-	(*Found)(nil),                 // 34: fanout.catalog.v1.Found
-	(*Publish)(nil),               // 35: fanout.catalog.v1.Publish
-	(*Pin)(nil),                   // 36: fanout.catalog.v1.Pin
-	(*Unpublish)(nil),             // 37: fanout.catalog.v1.Unpublish
-	(*Import)(nil),                // 38: fanout.catalog.v1.Import
-	(*Shed)(nil),                  // 39: fanout.catalog.v1.Shed
-	(*ResyncProgress)(nil),        // 40: fanout.catalog.v1.ResyncProgress
-	(*Served)(nil),                // 41: fanout.catalog.v1.Served
-	(*SetMember)(nil),             // 42: fanout.catalog.v1.SetMember
-	(*RemoveMember)(nil),          // 43: fanout.catalog.v1.RemoveMember
-	(*SetSettings)(nil),           // 44: fanout.catalog.v1.SetSettings
-	(*SetGroup)(nil),              // 45: fanout.catalog.v1.SetGroup
-	(*ForgetGroup)(nil),           // 46: fanout.catalog.v1.ForgetGroup
-	(*Prune)(nil),                 // 47: fanout.catalog.v1.Prune
-	(*Conflict)(nil),              // 48: fanout.catalog.v1.Conflict
-	(*NoteConflict)(nil),          // 49: fanout.catalog.v1.NoteConflict
-	(*SettleConflict)(nil),        // 50: fanout.catalog.v1.SettleConflict
-	(*Deletion)(nil),              // 51: fanout.catalog.v1.Deletion
-	(*NoteDeletion)(nil),          // 52: fanout.catalog.v1.NoteDeletion
-	(*Expire)(nil),                // 53: fanout.catalog.v1.Expire
-	(*SettleDeletion)(nil),        // 54: fanout.catalog.v1.SettleDeletion
-	(*AcceptEpoch)(nil),           // 55: fanout.catalog.v1.AcceptEpoch
-	(*RestoreCatalog)(nil),        // 56: fanout.catalog.v1.RestoreCatalog
-	(*SnapshotItem)(nil),          // 57: fanout.catalog.v1.SnapshotItem
-	(*SnapshotHeader)(nil),        // 58: fanout.catalog.v1.SnapshotHeader
-	(*ResyncSeen)(nil),            // 59: fanout.catalog.v1.ResyncSeen
-	(*SnapshotTrailer)(nil),       // 60: fanout.catalog.v1.SnapshotTrailer
-	(*Plan)(nil),                  // 61: fanout.catalog.v1.Plan
-	(*Wave)(nil),                  // 62: fanout.catalog.v1.Wave
-	(*Gate)(nil),                  // 63: fanout.catalog.v1.Gate
-	(*Approval)(nil),              // 64: fanout.catalog.v1.Approval
-	(*Check)(nil),                 // 65: fanout.catalog.v1.Check
-	(*Window)(nil),                // 66: fanout.catalog.v1.Window
-	(*Release)(nil),               // 67: fanout.catalog.v1.Release
-	(*Policy)(nil),                // 68: fanout.catalog.v1.Policy
-	(*Rollout)(nil),               // 69: fanout.catalog.v1.Rollout
-	(*RolloutItem)(nil),           // 70: fanout.catalog.v1.RolloutItem
-	(*Cover)(nil),                 // 71: fanout.catalog.v1.Cover
-	(*ReleaseFile)(nil),           // 72: fanout.catalog.v1.ReleaseFile
-	(*Released)(nil),              // 73: fanout.catalog.v1.Released
-	(*Undone)(nil),                // 74: fanout.catalog.v1.Undone
-	(*UndoneImage)(nil),           // 75: fanout.catalog.v1.UndoneImage
-	(*RolloutWave)(nil),           // 76: fanout.catalog.v1.RolloutWave
-	(*Exception)(nil),             // 77: fanout.catalog.v1.Exception
-	(*RolloutGate)(nil),           // 78: fanout.catalog.v1.RolloutGate
-	(*GateAnswer)(nil),            // 79: fanout.catalog.v1.GateAnswer
-	(*RolloutGroup)(nil),          // 80: fanout.catalog.v1.RolloutGroup
-	(*RolloutReceipt)(nil),        // 81: fanout.catalog.v1.RolloutReceipt
-	(*RolloutStep)(nil),           // 82: fanout.catalog.v1.RolloutStep
-	(*StartRollout)(nil),          // 83: fanout.catalog.v1.StartRollout
-	(*SteerRollout)(nil),          // 84: fanout.catalog.v1.SteerRollout
-	(*ObserveRollout)(nil),        // 85: fanout.catalog.v1.ObserveRollout
-	(*JoinedGroup)(nil),           // 86: fanout.catalog.v1.JoinedGroup
-	(*ObservedGroup)(nil),         // 87: fanout.catalog.v1.ObservedGroup
-	(*ObservedCheck)(nil),         // 88: fanout.catalog.v1.ObservedCheck
-	(*ArchivedRollout)(nil),       // 89: fanout.catalog.v1.ArchivedRollout
-	(*ArchiveRollout)(nil),        // 90: fanout.catalog.v1.ArchiveRollout
-	(*StoredPlan)(nil),            // 91: fanout.catalog.v1.StoredPlan
-	(*SetPlan)(nil),               // 92: fanout.catalog.v1.SetPlan
-	(*SetPolicies)(nil),           // 93: fanout.catalog.v1.SetPolicies
-	(*Freeze)(nil),                // 94: fanout.catalog.v1.Freeze
-	(*FreezeException)(nil),       // 95: fanout.catalog.v1.FreezeException
-	(*FrozenReturn)(nil),          // 96: fanout.catalog.v1.FrozenReturn
-	(*SetFreeze)(nil),             // 97: fanout.catalog.v1.SetFreeze
-	(*SetFreezesAbove)(nil),       // 98: fanout.catalog.v1.SetFreezesAbove
-	(*NoteFreezes)(nil),           // 99: fanout.catalog.v1.NoteFreezes
-	(*FrozenTag)(nil),             // 100: fanout.catalog.v1.FrozenTag
-	(*FormerRecord)(nil),          // 101: fanout.catalog.v1.FormerRecord
-	(*FrozenReport)(nil),          // 102: fanout.catalog.v1.FrozenReport
-	nil,                           // 103: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 104: fanout.catalog.v1.GroupValues.LabelsEntry
-	nil,                           // 105: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 106: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 107: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 108: google.protobuf.Duration
-	(*Signature)(nil),             // 109: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 110: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 111: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 112: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 113: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 114: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 115: fanout.catalog.v1.SetAuthority
-	(*SetBudgets)(nil),            // 116: fanout.catalog.v1.SetBudgets
-	(*SetRateOverride)(nil),       // 117: fanout.catalog.v1.SetRateOverride
-	(*SetPullAccess)(nil),         // 118: fanout.catalog.v1.SetPullAccess
-	(*NoteEpisodes)(nil),          // 119: fanout.catalog.v1.NoteEpisodes
-	(*Episode)(nil),               // 120: fanout.catalog.v1.Episode
-	(*Access)(nil),                // 121: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 122: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 123: fanout.catalog.v1.RateOverride
+	(Recovery_Phase)(0),           // 3: fanout.catalog.v1.Recovery.Phase
+	(*Descriptor)(nil),            // 4: fanout.catalog.v1.Descriptor
+	(*Record)(nil),                // 5: fanout.catalog.v1.Record
+	(*Lifecycle)(nil),             // 6: fanout.catalog.v1.Lifecycle
+	(*Index)(nil),                 // 7: fanout.catalog.v1.Index
+	(*Position)(nil),              // 8: fanout.catalog.v1.Position
+	(*Ancestor)(nil),              // 9: fanout.catalog.v1.Ancestor
+	(*Subscription)(nil),          // 10: fanout.catalog.v1.Subscription
+	(*TagFilter)(nil),             // 11: fanout.catalog.v1.TagFilter
+	(*TagRule)(nil),               // 12: fanout.catalog.v1.TagRule
+	(*KeepRule)(nil),              // 13: fanout.catalog.v1.KeepRule
+	(*Partial)(nil),               // 14: fanout.catalog.v1.Partial
+	(*Holding)(nil),               // 15: fanout.catalog.v1.Holding
+	(*Scope)(nil),                 // 16: fanout.catalog.v1.Scope
+	(*Member)(nil),                // 17: fanout.catalog.v1.Member
+	(*GroupSettings)(nil),         // 18: fanout.catalog.v1.GroupSettings
+	(*GroupConfigs)(nil),          // 19: fanout.catalog.v1.GroupConfigs
+	(*GroupConfig)(nil),           // 20: fanout.catalog.v1.GroupConfig
+	(*PullRules)(nil),             // 21: fanout.catalog.v1.PullRules
+	(*GroupValues)(nil),           // 22: fanout.catalog.v1.GroupValues
+	(*Patterns)(nil),              // 23: fanout.catalog.v1.Patterns
+	(*SetGroupConfigs)(nil),       // 24: fanout.catalog.v1.SetGroupConfigs
+	(*PublishSettings)(nil),       // 25: fanout.catalog.v1.PublishSettings
+	(*DriftSettings)(nil),         // 26: fanout.catalog.v1.DriftSettings
+	(*Group)(nil),                 // 27: fanout.catalog.v1.Group
+	(*GroupSite)(nil),             // 28: fanout.catalog.v1.GroupSite
+	(*Command)(nil),               // 29: fanout.catalog.v1.Command
+	(*Change)(nil),                // 30: fanout.catalog.v1.Change
+	(*ApplySettings)(nil),         // 31: fanout.catalog.v1.ApplySettings
+	(*ReplaceRecords)(nil),        // 32: fanout.catalog.v1.ReplaceRecords
+	(*ReplaceRecord)(nil),         // 33: fanout.catalog.v1.ReplaceRecord
+	(*SetLevel)(nil),              // 34: fanout.catalog.v1.SetLevel
+	(*Found)(nil),                 // 35: fanout.catalog.v1.Found
+	(*Publish)(nil),               // 36: fanout.catalog.v1.Publish
+	(*Pin)(nil),                   // 37: fanout.catalog.v1.Pin
+	(*Unpublish)(nil),             // 38: fanout.catalog.v1.Unpublish
+	(*Import)(nil),                // 39: fanout.catalog.v1.Import
+	(*Shed)(nil),                  // 40: fanout.catalog.v1.Shed
+	(*ResyncProgress)(nil),        // 41: fanout.catalog.v1.ResyncProgress
+	(*Served)(nil),                // 42: fanout.catalog.v1.Served
+	(*SetMember)(nil),             // 43: fanout.catalog.v1.SetMember
+	(*RemoveMember)(nil),          // 44: fanout.catalog.v1.RemoveMember
+	(*SetSettings)(nil),           // 45: fanout.catalog.v1.SetSettings
+	(*SetGroup)(nil),              // 46: fanout.catalog.v1.SetGroup
+	(*ForgetGroup)(nil),           // 47: fanout.catalog.v1.ForgetGroup
+	(*Prune)(nil),                 // 48: fanout.catalog.v1.Prune
+	(*Conflict)(nil),              // 49: fanout.catalog.v1.Conflict
+	(*NoteConflict)(nil),          // 50: fanout.catalog.v1.NoteConflict
+	(*SettleConflict)(nil),        // 51: fanout.catalog.v1.SettleConflict
+	(*Deletion)(nil),              // 52: fanout.catalog.v1.Deletion
+	(*NoteDeletion)(nil),          // 53: fanout.catalog.v1.NoteDeletion
+	(*Expire)(nil),                // 54: fanout.catalog.v1.Expire
+	(*SettleDeletion)(nil),        // 55: fanout.catalog.v1.SettleDeletion
+	(*AcceptEpoch)(nil),           // 56: fanout.catalog.v1.AcceptEpoch
+	(*RestoreCatalog)(nil),        // 57: fanout.catalog.v1.RestoreCatalog
+	(*SnapshotItem)(nil),          // 58: fanout.catalog.v1.SnapshotItem
+	(*SnapshotHeader)(nil),        // 59: fanout.catalog.v1.SnapshotHeader
+	(*ResyncSeen)(nil),            // 60: fanout.catalog.v1.ResyncSeen
+	(*SnapshotTrailer)(nil),       // 61: fanout.catalog.v1.SnapshotTrailer
+	(*Plan)(nil),                  // 62: fanout.catalog.v1.Plan
+	(*Wave)(nil),                  // 63: fanout.catalog.v1.Wave
+	(*Gate)(nil),                  // 64: fanout.catalog.v1.Gate
+	(*Approval)(nil),              // 65: fanout.catalog.v1.Approval
+	(*Check)(nil),                 // 66: fanout.catalog.v1.Check
+	(*Window)(nil),                // 67: fanout.catalog.v1.Window
+	(*Release)(nil),               // 68: fanout.catalog.v1.Release
+	(*Policy)(nil),                // 69: fanout.catalog.v1.Policy
+	(*Rollout)(nil),               // 70: fanout.catalog.v1.Rollout
+	(*RolloutItem)(nil),           // 71: fanout.catalog.v1.RolloutItem
+	(*Cover)(nil),                 // 72: fanout.catalog.v1.Cover
+	(*ReleaseFile)(nil),           // 73: fanout.catalog.v1.ReleaseFile
+	(*Released)(nil),              // 74: fanout.catalog.v1.Released
+	(*Undone)(nil),                // 75: fanout.catalog.v1.Undone
+	(*UndoneImage)(nil),           // 76: fanout.catalog.v1.UndoneImage
+	(*RolloutWave)(nil),           // 77: fanout.catalog.v1.RolloutWave
+	(*Exception)(nil),             // 78: fanout.catalog.v1.Exception
+	(*RolloutGate)(nil),           // 79: fanout.catalog.v1.RolloutGate
+	(*GateAnswer)(nil),            // 80: fanout.catalog.v1.GateAnswer
+	(*RolloutGroup)(nil),          // 81: fanout.catalog.v1.RolloutGroup
+	(*RolloutReceipt)(nil),        // 82: fanout.catalog.v1.RolloutReceipt
+	(*RolloutStep)(nil),           // 83: fanout.catalog.v1.RolloutStep
+	(*StartRollout)(nil),          // 84: fanout.catalog.v1.StartRollout
+	(*SteerRollout)(nil),          // 85: fanout.catalog.v1.SteerRollout
+	(*ObserveRollout)(nil),        // 86: fanout.catalog.v1.ObserveRollout
+	(*JoinedGroup)(nil),           // 87: fanout.catalog.v1.JoinedGroup
+	(*ObservedGroup)(nil),         // 88: fanout.catalog.v1.ObservedGroup
+	(*ObservedCheck)(nil),         // 89: fanout.catalog.v1.ObservedCheck
+	(*ArchivedRollout)(nil),       // 90: fanout.catalog.v1.ArchivedRollout
+	(*ArchiveRollout)(nil),        // 91: fanout.catalog.v1.ArchiveRollout
+	(*StoredPlan)(nil),            // 92: fanout.catalog.v1.StoredPlan
+	(*SetPlan)(nil),               // 93: fanout.catalog.v1.SetPlan
+	(*SetPolicies)(nil),           // 94: fanout.catalog.v1.SetPolicies
+	(*Freeze)(nil),                // 95: fanout.catalog.v1.Freeze
+	(*FreezeException)(nil),       // 96: fanout.catalog.v1.FreezeException
+	(*FrozenReturn)(nil),          // 97: fanout.catalog.v1.FrozenReturn
+	(*SetFreeze)(nil),             // 98: fanout.catalog.v1.SetFreeze
+	(*SetFreezesAbove)(nil),       // 99: fanout.catalog.v1.SetFreezesAbove
+	(*NoteFreezes)(nil),           // 100: fanout.catalog.v1.NoteFreezes
+	(*FrozenTag)(nil),             // 101: fanout.catalog.v1.FrozenTag
+	(*FormerRecord)(nil),          // 102: fanout.catalog.v1.FormerRecord
+	(*FrozenReport)(nil),          // 103: fanout.catalog.v1.FrozenReport
+	(*Decision)(nil),              // 104: fanout.catalog.v1.Decision
+	(*Recovery)(nil),              // 105: fanout.catalog.v1.Recovery
+	(*SetRecovery)(nil),           // 106: fanout.catalog.v1.SetRecovery
+	(*TakeBack)(nil),              // 107: fanout.catalog.v1.TakeBack
+	nil,                           // 108: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 109: fanout.catalog.v1.GroupValues.LabelsEntry
+	nil,                           // 110: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 111: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 112: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 113: google.protobuf.Duration
+	(*Signature)(nil),             // 114: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 115: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 116: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 117: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 118: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 119: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 120: fanout.catalog.v1.SetAuthority
+	(*SetBudgets)(nil),            // 121: fanout.catalog.v1.SetBudgets
+	(*SetRateOverride)(nil),       // 122: fanout.catalog.v1.SetRateOverride
+	(*SetPullAccess)(nil),         // 123: fanout.catalog.v1.SetPullAccess
+	(*NoteEpisodes)(nil),          // 124: fanout.catalog.v1.NoteEpisodes
+	(*Episode)(nil),               // 125: fanout.catalog.v1.Episode
+	(*Access)(nil),                // 126: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 127: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 128: fanout.catalog.v1.RateOverride
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
-	3,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	107, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	107, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
-	67,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	108, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	109, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
-	5,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	107, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	107, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	107, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
-	6,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
-	107, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
-	107, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
-	107, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
-	7,   // 15: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
-	10,  // 16: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
-	11,  // 17: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
-	10,  // 18: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
-	10,  // 19: fanout.catalog.v1.Partial.tags:type_name -> fanout.catalog.v1.TagFilter
-	15,  // 20: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 21: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
-	9,   // 22: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	103, // 23: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
-	9,   // 24: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	24,  // 25: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	25,  // 26: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	108, // 27: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	21,  // 28: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
-	19,  // 29: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
-	21,  // 30: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
-	20,  // 31: fanout.catalog.v1.GroupConfig.pull:type_name -> fanout.catalog.v1.PullRules
-	22,  // 32: fanout.catalog.v1.PullRules.login:type_name -> fanout.catalog.v1.Patterns
-	104, // 33: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
-	22,  // 34: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
-	22,  // 35: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
-	10,  // 36: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
-	105, // 37: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	15,  // 38: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	27,  // 39: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	12,  // 40: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	21,  // 41: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
-	15,  // 42: fanout.catalog.v1.Group.leftovers:type_name -> fanout.catalog.v1.Scope
-	107, // 43: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	29,  // 44: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	34,  // 45: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	35,  // 46: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	37,  // 47: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	38,  // 48: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	42,  // 49: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	43,  // 50: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	44,  // 51: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	45,  // 52: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	46,  // 53: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	47,  // 54: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	49,  // 55: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	50,  // 56: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	55,  // 57: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	56,  // 58: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	52,  // 59: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	54,  // 60: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	83,  // 61: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	84,  // 62: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	85,  // 63: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	93,  // 64: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	97,  // 65: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	98,  // 66: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	33,  // 67: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	110, // 68: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	31,  // 69: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	111, // 70: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	112, // 71: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	113, // 72: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	114, // 73: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	115, // 74: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	90,  // 75: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	92,  // 76: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	95,  // 77: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	53,  // 78: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	39,  // 79: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	116, // 80: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	117, // 81: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
-	23,  // 82: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
-	30,  // 83: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
-	118, // 84: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
-	99,  // 85: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
-	119, // 86: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
-	29,  // 87: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
-	68,  // 88: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
-	32,  // 89: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	4,   // 90: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	3,   // 91: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 92: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	107, // 93: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	107, // 94: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	36,  // 95: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	107, // 96: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	3,   // 97: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 98: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	7,   // 99: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	8,   // 100: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	15,  // 101: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 102: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	100, // 103: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	7,   // 104: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	15,  // 105: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	7,   // 106: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	15,  // 107: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	16,  // 108: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	17,  // 109: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	26,  // 110: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	3,   // 111: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	107, // 112: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	107, // 113: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	107, // 114: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	48,  // 115: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	107, // 116: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	4,   // 117: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	26,  // 118: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	8,   // 119: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	69,  // 120: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	68,  // 121: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	94,  // 122: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	73,  // 123: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	58,  // 124: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	4,   // 125: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	16,  // 126: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	26,  // 127: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	60,  // 128: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	59,  // 129: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	48,  // 130: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	51,  // 131: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	69,  // 132: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	89,  // 133: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	94,  // 134: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
-	100, // 135: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
-	120, // 136: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
-	7,   // 137: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	8,   // 138: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	107, // 139: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	17,  // 140: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	15,  // 141: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	68,  // 142: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	94,  // 143: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	94,  // 144: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	40,  // 145: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	41,  // 146: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	121, // 147: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	122, // 148: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	91,  // 149: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	73,  // 150: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	89,  // 151: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	75,  // 152: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	123, // 153: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	13,  // 154: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	62,  // 155: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	108, // 156: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	63,  // 157: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	63,  // 158: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	66,  // 159: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	108, // 160: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	106, // 161: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	64,  // 162: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	65,  // 163: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	108, // 164: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	108, // 165: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	3,   // 166: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 167: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	108, // 168: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	70,  // 169: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	61,  // 170: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	76,  // 171: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	80,  // 172: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	107, // 173: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	107, // 174: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	82,  // 175: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	72,  // 176: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	74,  // 177: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	70,  // 178: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	3,   // 179: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	3,   // 180: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	71,  // 181: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	1,   // 182: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	107, // 183: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	72,  // 184: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	107, // 185: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	107, // 186: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	77,  // 187: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	74,  // 188: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	107, // 189: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	107, // 190: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	108, // 191: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	78,  // 192: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	77,  // 193: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	107, // 194: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	108, // 195: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	108, // 196: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	107, // 197: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	79,  // 198: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	107, // 199: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	107, // 200: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	107, // 201: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	108, // 202: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	81,  // 203: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 204: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	107, // 205: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	107, // 206: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	107, // 207: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	2,   // 208: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	69,  // 209: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	87,  // 210: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	88,  // 211: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	108, // 212: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	86,  // 213: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 214: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	108, // 215: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	79,  // 216: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	107, // 217: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	89,  // 218: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	107, // 219: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	68,  // 220: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	68,  // 221: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	107, // 222: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	107, // 223: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	95,  // 224: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	107, // 225: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	96,  // 226: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	94,  // 227: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	94,  // 228: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	94,  // 229: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	100, // 230: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	101, // 231: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	102, // 232: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	4,   // 233: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	107, // 234: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	107, // 235: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	236, // [236:236] is the sub-list for method output_type
-	236, // [236:236] is the sub-list for method input_type
-	236, // [236:236] is the sub-list for extension type_name
-	236, // [236:236] is the sub-list for extension extendee
-	0,   // [0:236] is the sub-list for field type_name
+	4,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
+	112, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	112, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	68,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
+	113, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	114, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	6,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
+	112, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	112, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	112, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	7,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
+	112, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
+	112, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
+	112, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
+	104, // 15: fanout.catalog.v1.Lifecycle.decisions:type_name -> fanout.catalog.v1.Decision
+	104, // 16: fanout.catalog.v1.Lifecycle.withdrawn:type_name -> fanout.catalog.v1.Decision
+	8,   // 17: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
+	11,  // 18: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
+	12,  // 19: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
+	11,  // 20: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
+	11,  // 21: fanout.catalog.v1.Partial.tags:type_name -> fanout.catalog.v1.TagFilter
+	16,  // 22: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
+	14,  // 23: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
+	10,  // 24: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
+	108, // 25: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	10,  // 26: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
+	25,  // 27: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	26,  // 28: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	113, // 29: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	22,  // 30: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
+	20,  // 31: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
+	22,  // 32: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
+	21,  // 33: fanout.catalog.v1.GroupConfig.pull:type_name -> fanout.catalog.v1.PullRules
+	23,  // 34: fanout.catalog.v1.PullRules.login:type_name -> fanout.catalog.v1.Patterns
+	109, // 35: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
+	23,  // 36: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
+	23,  // 37: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
+	11,  // 38: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
+	110, // 39: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	16,  // 40: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	28,  // 41: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	13,  // 42: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	22,  // 43: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
+	16,  // 44: fanout.catalog.v1.Group.leftovers:type_name -> fanout.catalog.v1.Scope
+	112, // 45: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	30,  // 46: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	35,  // 47: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	36,  // 48: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	38,  // 49: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	39,  // 50: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	43,  // 51: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	44,  // 52: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	45,  // 53: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	46,  // 54: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	47,  // 55: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	48,  // 56: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	50,  // 57: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	51,  // 58: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	56,  // 59: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	57,  // 60: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	53,  // 61: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	55,  // 62: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	84,  // 63: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	85,  // 64: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	86,  // 65: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	94,  // 66: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	98,  // 67: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	99,  // 68: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	34,  // 69: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	115, // 70: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	32,  // 71: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	116, // 72: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	117, // 73: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	118, // 74: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	119, // 75: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	120, // 76: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	91,  // 77: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	93,  // 78: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	96,  // 79: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	54,  // 80: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	40,  // 81: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
+	121, // 82: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	122, // 83: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	24,  // 84: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
+	31,  // 85: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
+	123, // 86: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
+	100, // 87: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
+	124, // 88: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
+	106, // 89: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
+	107, // 90: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
+	30,  // 91: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
+	69,  // 92: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
+	33,  // 93: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	5,   // 94: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	4,   // 95: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 96: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	112, // 97: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	112, // 98: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	37,  // 99: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	112, // 100: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	4,   // 101: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	104, // 102: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
+	5,   // 103: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	8,   // 104: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	9,   // 105: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	16,  // 106: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	14,  // 107: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	101, // 108: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	8,   // 109: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	16,  // 110: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	8,   // 111: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	16,  // 112: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	17,  // 113: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	18,  // 114: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	27,  // 115: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	4,   // 116: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	112, // 117: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	112, // 118: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	112, // 119: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	49,  // 120: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	112, // 121: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	5,   // 122: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	27,  // 123: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	9,   // 124: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	70,  // 125: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	69,  // 126: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	95,  // 127: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	74,  // 128: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	105, // 129: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
+	59,  // 130: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	5,   // 131: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	17,  // 132: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	27,  // 133: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	61,  // 134: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	60,  // 135: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	49,  // 136: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	52,  // 137: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	70,  // 138: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	90,  // 139: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	95,  // 140: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
+	101, // 141: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
+	125, // 142: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
+	8,   // 143: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	9,   // 144: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	112, // 145: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	18,  // 146: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	16,  // 147: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	69,  // 148: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	95,  // 149: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	95,  // 150: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	41,  // 151: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	42,  // 152: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	126, // 153: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	127, // 154: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	92,  // 155: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	74,  // 156: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	90,  // 157: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	76,  // 158: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	128, // 159: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	14,  // 160: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	105, // 161: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
+	63,  // 162: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	113, // 163: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	64,  // 164: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	64,  // 165: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	67,  // 166: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	113, // 167: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	111, // 168: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	65,  // 169: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	66,  // 170: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	113, // 171: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	113, // 172: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	4,   // 173: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 174: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	113, // 175: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	71,  // 176: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	62,  // 177: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	77,  // 178: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	81,  // 179: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	112, // 180: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	112, // 181: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	83,  // 182: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	73,  // 183: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	75,  // 184: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	71,  // 185: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	4,   // 186: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 187: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	72,  // 188: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	1,   // 189: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	112, // 190: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	73,  // 191: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	112, // 192: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	112, // 193: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	78,  // 194: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	75,  // 195: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	112, // 196: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	112, // 197: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	113, // 198: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	79,  // 199: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	78,  // 200: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	112, // 201: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	113, // 202: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	113, // 203: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	112, // 204: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	80,  // 205: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	112, // 206: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	112, // 207: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	112, // 208: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	113, // 209: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	82,  // 210: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 211: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	112, // 212: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	112, // 213: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	112, // 214: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	2,   // 215: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	70,  // 216: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	88,  // 217: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	89,  // 218: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	113, // 219: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	87,  // 220: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 221: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	113, // 222: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	80,  // 223: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	112, // 224: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	90,  // 225: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	112, // 226: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	69,  // 227: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	69,  // 228: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	112, // 229: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	112, // 230: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	96,  // 231: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	112, // 232: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	97,  // 233: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	95,  // 234: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	95,  // 235: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	95,  // 236: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	101, // 237: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	102, // 238: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	103, // 239: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	5,   // 240: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	112, // 241: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	112, // 242: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	3,   // 243: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
+	105, // 244: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
+	105, // 245: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
+	5,   // 246: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
+	104, // 247: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
+	248, // [248:248] is the sub-list for method output_type
+	248, // [248:248] is the sub-list for method input_type
+	248, // [248:248] is the sub-list for extension type_name
+	248, // [248:248] is the sub-list for extension extendee
+	0,   // [0:248] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -10793,6 +11291,8 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_SetPullAccess)(nil),
 		(*Change_NoteFreezes)(nil),
 		(*Change_NoteEpisodes)(nil),
+		(*Change_SetRecovery)(nil),
+		(*Change_TakeBack)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[35].OneofWrappers = []any{}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[54].OneofWrappers = []any{
@@ -10820,8 +11320,8 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   104,
+			NumEnums:      4,
+			NumMessages:   108,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -442,9 +442,15 @@ type RemindRequest struct {
 	// access is the table of the group. Only the first of several requests has it.
 	Access *v1.Access `protobuf:"bytes,3,opt,name=access,proto3" json:"access,omitempty"`
 	// records are newer than the backup: first the purges, then other records of repositories with purges; at most 500.
-	Records       []*v1.Record `protobuf:"bytes,4,rep,name=records,proto3" json:"records,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Records []*v1.Record `protobuf:"bytes,4,rep,name=records,proto3" json:"records,omitempty"`
+	// answer ends the requests of a child whose parent is recovering.
+	Answer *RecoveryAnswer `protobuf:"bytes,10,opt,name=answer,proto3" json:"answer,omitempty"`
+	// successor proves to a former headquarters that the child follows another one.
+	Successor *Trust `protobuf:"bytes,11,opt,name=successor,proto3" json:"successor,omitempty"`
+	// successor_address is where the child reaches that one.
+	SuccessorAddress string `protobuf:"bytes,12,opt,name=successor_address,json=successorAddress,proto3" json:"successor_address,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *RemindRequest) Reset() {
@@ -503,6 +509,27 @@ func (x *RemindRequest) GetRecords() []*v1.Record {
 		return x.Records
 	}
 	return nil
+}
+
+func (x *RemindRequest) GetAnswer() *RecoveryAnswer {
+	if x != nil {
+		return x.Answer
+	}
+	return nil
+}
+
+func (x *RemindRequest) GetSuccessor() *Trust {
+	if x != nil {
+		return x.Successor
+	}
+	return nil
+}
+
+func (x *RemindRequest) GetSuccessorAddress() string {
+	if x != nil {
+		return x.SuccessorAddress
+	}
+	return ""
 }
 
 // RemindResponse says what the parent has now.
@@ -1425,7 +1452,11 @@ type Welcome struct {
 	Relay string `protobuf:"bytes,7,opt,name=relay,proto3" json:"relay,omitempty"`
 	// freezes are those that the child group and the groups below it have reported last. Only a child without a
 	// catalog gets them.
-	Freezes       []*v1.Freeze `protobuf:"bytes,10,rep,name=freezes,proto3" json:"freezes,omitempty"`
+	Freezes []*v1.Freeze `protobuf:"bytes,10,rep,name=freezes,proto3" json:"freezes,omitempty"`
+	// recovering means that the parent is a restored headquarters that sends no records yet. foreign_epoch is set, too.
+	Recovering bool `protobuf:"varint,20,opt,name=recovering,proto3" json:"recovering,omitempty"`
+	// trust is set by a restored headquarters if the child has another epoch. It is empty if headquarters signs nothing.
+	Trust         *Trust `protobuf:"bytes,21,opt,name=trust,proto3" json:"trust,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1512,6 +1543,20 @@ func (x *Welcome) GetRelay() string {
 func (x *Welcome) GetFreezes() []*v1.Freeze {
 	if x != nil {
 		return x.Freezes
+	}
+	return nil
+}
+
+func (x *Welcome) GetRecovering() bool {
+	if x != nil {
+		return x.Recovering
+	}
+	return false
+}
+
+func (x *Welcome) GetTrust() *Trust {
+	if x != nil {
+		return x.Trust
 	}
 	return nil
 }
@@ -2325,9 +2370,12 @@ type GroupHealth struct {
 	// rate_override replaces the budget of the group's link. Absent: none.
 	RateOverride *v1.RateOverride `protobuf:"bytes,40,opt,name=rate_override,json=rateOverride,proto3" json:"rate_override,omitempty"`
 	// own is as in fanout.catalog.v1.Group.
-	Own           *v1.GroupValues `protobuf:"bytes,50,opt,name=own,proto3" json:"own,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Own *v1.GroupValues `protobuf:"bytes,50,opt,name=own,proto3" json:"own,omitempty"`
+	// follows_successors means that the group can verify a restored headquarters, and then follows it by itself. Absent: a
+	// member has an older agent.
+	FollowsSuccessors *bool `protobuf:"varint,60,opt,name=follows_successors,json=followsSuccessors,proto3,oneof" json:"follows_successors,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *GroupHealth) Reset() {
@@ -2512,6 +2560,13 @@ func (x *GroupHealth) GetOwn() *v1.GroupValues {
 		return x.Own
 	}
 	return nil
+}
+
+func (x *GroupHealth) GetFollowsSuccessors() bool {
+	if x != nil && x.FollowsSuccessors != nil {
+		return *x.FollowsSuccessors
+	}
+	return false
 }
 
 // SiteHealth is the status of a site, as the site reports it.
@@ -5254,6 +5309,8 @@ type IdentifyResponse struct {
 	Run string `protobuf:"bytes,11,opt,name=run,proto3" json:"run,omitempty"`
 	// raft_addresses maps the sites of the group to the raft addresses at which the agent expects them.
 	RaftAddresses map[string]string `protobuf:"bytes,12,rep,name=raft_addresses,json=raftAddresses,proto3" json:"raft_addresses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// epoch is that of the agent's catalog. Empty: it has none, or its headquarters was replaced. Absent: an older agent.
+	Epoch         *string `protobuf:"bytes,20,opt,name=epoch,proto3,oneof" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5370,6 +5427,13 @@ func (x *IdentifyResponse) GetRaftAddresses() map[string]string {
 		return x.RaftAddresses
 	}
 	return nil
+}
+
+func (x *IdentifyResponse) GetEpoch() string {
+	if x != nil && x.Epoch != nil {
+		return *x.Epoch
+	}
+	return ""
 }
 
 // RaftHello is the first message of every connection to a raft listener. It follows one byte 0xFA and its own
@@ -5754,6 +5818,425 @@ func (x *RaftReply) GetRemoved() bool {
 	return false
 }
 
+// RecoveryAnswer says that a group has sent all that it knows beyond the backup of headquarters.
+type RecoveryAnswer struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// rival is the group's epoch, if that comes from another restore of the same headquarters.
+	Rival string `protobuf:"bytes,1,opt,name=rival,proto3" json:"rival,omitempty"`
+	// succession is the number of the headquarters that the group follows.
+	Succession uint32 `protobuf:"varint,2,opt,name=succession,proto3" json:"succession,omitempty"`
+	// freeze is the freeze of headquarters, as the group knows it.
+	Freeze        *v1.Freeze `protobuf:"bytes,3,opt,name=freeze,proto3" json:"freeze,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecoveryAnswer) Reset() {
+	*x = RecoveryAnswer{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecoveryAnswer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecoveryAnswer) ProtoMessage() {}
+
+func (x *RecoveryAnswer) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecoveryAnswer.ProtoReflect.Descriptor instead.
+func (*RecoveryAnswer) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *RecoveryAnswer) GetRival() string {
+	if x != nil {
+		return x.Rival
+	}
+	return ""
+}
+
+func (x *RecoveryAnswer) GetSuccession() uint32 {
+	if x != nil {
+		return x.Succession
+	}
+	return 0
+}
+
+func (x *RecoveryAnswer) GetFreeze() *v1.Freeze {
+	if x != nil {
+		return x.Freeze
+	}
+	return nil
+}
+
+// RecoveryOrder says how a restore is finished.
+type RecoveryOrder struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// dry_run changes nothing.
+	DryRun bool `protobuf:"varint,1,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// skip_offline finishes although some groups have not answered.
+	SkipOffline bool `protobuf:"varint,2,opt,name=skip_offline,json=skipOffline,proto3" json:"skip_offline,omitempty"`
+	// replace are the epochs of other successors, whose groups must follow this headquarters instead.
+	Replace []string `protobuf:"bytes,3,rep,name=replace,proto3" json:"replace,omitempty"`
+	// without_policies confirms that no policy is missing.
+	WithoutPolicies bool `protobuf:"varint,4,opt,name=without_policies,json=withoutPolicies,proto3" json:"without_policies,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *RecoveryOrder) Reset() {
+	*x = RecoveryOrder{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecoveryOrder) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecoveryOrder) ProtoMessage() {}
+
+func (x *RecoveryOrder) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecoveryOrder.ProtoReflect.Descriptor instead.
+func (*RecoveryOrder) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *RecoveryOrder) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *RecoveryOrder) GetSkipOffline() bool {
+	if x != nil {
+		return x.SkipOffline
+	}
+	return false
+}
+
+func (x *RecoveryOrder) GetReplace() []string {
+	if x != nil {
+		return x.Replace
+	}
+	return nil
+}
+
+func (x *RecoveryOrder) GetWithoutPolicies() bool {
+	if x != nil {
+		return x.WithoutPolicies
+	}
+	return false
+}
+
+// RecoveryReport is what the tree knows beyond the backup of headquarters.
+type RecoveryReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// finished means that headquarters publishes, and serves its groups.
+	Finished bool `protobuf:"varint,1,opt,name=finished,proto3" json:"finished,omitempty"`
+	// succession is the number of this headquarters.
+	Succession uint32 `protobuf:"varint,2,opt,name=succession,proto3" json:"succession,omitempty"`
+	// answered are the groups that have reported for themselves and for those below them.
+	Answered []string `protobuf:"bytes,3,rep,name=answered,proto3" json:"answered,omitempty"`
+	// missing are the groups directly below headquarters that have not.
+	Missing []string `protobuf:"bytes,4,rep,name=missing,proto3" json:"missing,omitempty"`
+	// taken is a limited number of the refs that headquarters takes back.
+	Taken []*NewerRef `protobuf:"bytes,5,rep,name=taken,proto3" json:"taken,omitempty"`
+	// taken_total counts all of them.
+	TakenTotal uint32 `protobuf:"varint,6,opt,name=taken_total,json=takenTotal,proto3" json:"taken_total,omitempty"`
+	// undecided is a limited number of the refs for which a person must choose an image.
+	Undecided []*NewerRef `protobuf:"bytes,7,rep,name=undecided,proto3" json:"undecided,omitempty"`
+	// undecided_total counts all of them.
+	UndecidedTotal uint32 `protobuf:"varint,8,opt,name=undecided_total,json=undecidedTotal,proto3" json:"undecided_total,omitempty"`
+	// held are the repositories whose pushes wait for a policy.
+	Held []string `protobuf:"bytes,9,rep,name=held,proto3" json:"held,omitempty"`
+	// too_old are the groups that follow only after an upgrade.
+	TooOld []string `protobuf:"bytes,10,rep,name=too_old,json=tooOld,proto3" json:"too_old,omitempty"`
+	// unsigned are the groups that can't verify this headquarters, so that a person must accept it there.
+	Unsigned []string `protobuf:"bytes,11,rep,name=unsigned,proto3" json:"unsigned,omitempty"`
+	// former is an address at which the old headquarters still answers.
+	Former string `protobuf:"bytes,12,opt,name=former,proto3" json:"former,omitempty"`
+	// rivals are the epochs of other successors that groups follow.
+	Rivals []string `protobuf:"bytes,13,rep,name=rivals,proto3" json:"rivals,omitempty"`
+	// unverified counts the records that were ignored, because their signatures could not be verified.
+	Unverified uint32 `protobuf:"varint,14,opt,name=unverified,proto3" json:"unverified,omitempty"`
+	// settings names the kinds of settings that were newer in the tree, and are taken back.
+	Settings      []string `protobuf:"bytes,15,rep,name=settings,proto3" json:"settings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecoveryReport) Reset() {
+	*x = RecoveryReport{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecoveryReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecoveryReport) ProtoMessage() {}
+
+func (x *RecoveryReport) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecoveryReport.ProtoReflect.Descriptor instead.
+func (*RecoveryReport) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *RecoveryReport) GetFinished() bool {
+	if x != nil {
+		return x.Finished
+	}
+	return false
+}
+
+func (x *RecoveryReport) GetSuccession() uint32 {
+	if x != nil {
+		return x.Succession
+	}
+	return 0
+}
+
+func (x *RecoveryReport) GetAnswered() []string {
+	if x != nil {
+		return x.Answered
+	}
+	return nil
+}
+
+func (x *RecoveryReport) GetMissing() []string {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
+func (x *RecoveryReport) GetTaken() []*NewerRef {
+	if x != nil {
+		return x.Taken
+	}
+	return nil
+}
+
+func (x *RecoveryReport) GetTakenTotal() uint32 {
+	if x != nil {
+		return x.TakenTotal
+	}
+	return 0
+}
+
+func (x *RecoveryReport) GetUndecided() []*NewerRef {
+	if x != nil {
+		return x.Undecided
+	}
+	return nil
+}
+
+func (x *RecoveryReport) GetUndecidedTotal() uint32 {
+	if x != nil {
+		return x.UndecidedTotal
+	}
+	return 0
+}
+
+func (x *RecoveryReport) GetHeld() []string {
+	if x != nil {
+		return x.Held
+	}
+	return nil
+}
+
+func (x *RecoveryReport) GetTooOld() []string {
+	if x != nil {
+		return x.TooOld
+	}
+	return nil
+}
+
+func (x *RecoveryReport) GetUnsigned() []string {
+	if x != nil {
+		return x.Unsigned
+	}
+	return nil
+}
+
+func (x *RecoveryReport) GetFormer() string {
+	if x != nil {
+		return x.Former
+	}
+	return ""
+}
+
+func (x *RecoveryReport) GetRivals() []string {
+	if x != nil {
+		return x.Rivals
+	}
+	return nil
+}
+
+func (x *RecoveryReport) GetUnverified() uint32 {
+	if x != nil {
+		return x.Unverified
+	}
+	return 0
+}
+
+func (x *RecoveryReport) GetSettings() []string {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+// NewerRef is a ref that has changed since the backup of headquarters.
+type NewerRef struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ref has the form REPOSITORY:TAG.
+	Ref string `protobuf:"bytes,1,opt,name=ref,proto3" json:"ref,omitempty"`
+	// images are what the groups show.
+	Images        []*ShownImage `protobuf:"bytes,2,rep,name=images,proto3" json:"images,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NewerRef) Reset() {
+	*x = NewerRef{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NewerRef) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NewerRef) ProtoMessage() {}
+
+func (x *NewerRef) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NewerRef.ProtoReflect.Descriptor instead.
+func (*NewerRef) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *NewerRef) GetRef() string {
+	if x != nil {
+		return x.Ref
+	}
+	return ""
+}
+
+func (x *NewerRef) GetImages() []*ShownImage {
+	if x != nil {
+		return x.Images
+	}
+	return nil
+}
+
+// ShownImage is an image that some groups show by a tag.
+type ShownImage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// digest is that of the image. Empty: they do not have the tag.
+	Digest string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	// groups is empty if that is true of all groups.
+	Groups        []string `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShownImage) Reset() {
+	*x = ShownImage{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShownImage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShownImage) ProtoMessage() {}
+
+func (x *ShownImage) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShownImage.ProtoReflect.Descriptor instead.
+func (*ShownImage) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *ShownImage) GetDigest() string {
+	if x != nil {
+		return x.Digest
+	}
+	return ""
+}
+
+func (x *ShownImage) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
 var File_fanout_tree_v1_tree_proto protoreflect.FileDescriptor
 
 const file_fanout_tree_v1_tree_proto_rawDesc = "" +
@@ -5783,12 +6266,16 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\banswered\x18\x02 \x01(\rR\banswered\";\n" +
 	"\x05Trust\x12\x1a\n" +
 	"\bdocument\x18\x01 \x01(\fR\bdocument\x12\x16\n" +
-	"\x06newest\x18\x02 \x01(\fR\x06newest\"\xa1\x01\n" +
+	"\x06newest\x18\x02 \x01(\fR\x06newest\"\xbb\x02\n" +
 	"\rRemindRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x121\n" +
 	"\x06access\x18\x03 \x01(\v2\x19.fanout.catalog.v1.AccessR\x06access\x123\n" +
-	"\arecords\x18\x04 \x03(\v2\x19.fanout.catalog.v1.RecordR\arecords\"i\n" +
+	"\arecords\x18\x04 \x03(\v2\x19.fanout.catalog.v1.RecordR\arecords\x126\n" +
+	"\x06answer\x18\n" +
+	" \x01(\v2\x1e.fanout.tree.v1.RecoveryAnswerR\x06answer\x123\n" +
+	"\tsuccessor\x18\v \x01(\v2\x15.fanout.tree.v1.TrustR\tsuccessor\x12+\n" +
+	"\x11successor_address\x18\f \x01(\tR\x10successorAddress\"i\n" +
 	"\x0eRemindResponse\x12\x18\n" +
 	"\achanged\x18\x01 \x01(\bR\achanged\x12%\n" +
 	"\x0eaccess_version\x18\x02 \x01(\x04R\raccessVersion\x12\x16\n" +
@@ -5846,7 +6333,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x04kind\"G\n" +
 	"\bRedirect\x12%\n" +
 	"\x0efabric_address\x18\x01 \x01(\tR\rfabricAddress\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\tR\x05group\"\xca\x02\n" +
+	"\x05group\x18\x02 \x01(\tR\x05group\"\x97\x03\n" +
 	"\aWelcome\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x127\n" +
@@ -5856,7 +6343,11 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\rforeign_epoch\x18\x06 \x01(\bR\fforeignEpoch\x12\x14\n" +
 	"\x05relay\x18\a \x01(\tR\x05relay\x123\n" +
 	"\afreezes\x18\n" +
-	" \x03(\v2\x19.fanout.catalog.v1.FreezeR\afreezes\"\xa9\x01\n" +
+	" \x03(\v2\x19.fanout.catalog.v1.FreezeR\afreezes\x12\x1e\n" +
+	"\n" +
+	"recovering\x18\x14 \x01(\bR\n" +
+	"recovering\x12+\n" +
+	"\x05trust\x18\x15 \x01(\v2\x15.fanout.tree.v1.TrustR\x05trust\"\xa9\x01\n" +
 	"\aParents\x126\n" +
 	"\amembers\x18\x01 \x03(\v2\x1c.fanout.tree.v1.ParentMemberR\amembers\x120\n" +
 	"\x03all\x18\x02 \x01(\v2\x1e.fanout.tree.v1.GroupAddressesR\x03all\x124\n" +
@@ -5915,7 +6406,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05sites\x18\x03 \x03(\v2\x1a.fanout.tree.v1.SiteHealthR\x05sites\x124\n" +
 	"\apending\x18\x04 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\apending\x124\n" +
 	"\asettled\x18\x05 \x03(\v2\x1a.fanout.tree.v1.SettledRefR\asettled\x12#\n" +
-	"\rremoved_sites\x18\x06 \x03(\tR\fremovedSites\"\xd0\a\n" +
+	"\rremoved_sites\x18\x06 \x03(\tR\fremovedSites\"\x9b\b\n" +
 	"\vGroupHealth\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -5939,10 +6430,12 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\breceived\x18\x18 \x01(\v2\x18.fanout.catalog.v1.ScopeR\breceived\x128\n" +
 	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x12D\n" +
 	"\rrate_override\x18( \x01(\v2\x1f.fanout.catalog.v1.RateOverrideR\frateOverride\x120\n" +
-	"\x03own\x182 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x1a9\n" +
+	"\x03own\x182 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x03own\x122\n" +
+	"\x12follows_successors\x18< \x01(\bH\x00R\x11followsSuccessors\x88\x01\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbe\x15\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x15\n" +
+	"\x13_follows_successors\"\xbe\x15\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -6181,7 +6674,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\arefusal\x18\x02 \x01(\tR\arefusal\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x121\n" +
 	"\x06record\x18\x04 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\"\x11\n" +
-	"\x0fIdentifyRequest\"\xcd\x04\n" +
+	"\x0fIdentifyRequest\"\xf2\x04\n" +
 	"\x10IdentifyResponse\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12 \n" +
@@ -6196,13 +6689,15 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\amembers\x18\n" +
 	" \x03(\tR\amembers\x12\x10\n" +
 	"\x03run\x18\v \x01(\tR\x03run\x12Z\n" +
-	"\x0eraft_addresses\x18\f \x03(\v23.fanout.tree.v1.IdentifyResponse.RaftAddressesEntryR\rraftAddresses\x1a;\n" +
+	"\x0eraft_addresses\x18\f \x03(\v23.fanout.tree.v1.IdentifyResponse.RaftAddressesEntryR\rraftAddresses\x12\x19\n" +
+	"\x05epoch\x18\x14 \x01(\tH\x00R\x05epoch\x88\x01\x01\x1a;\n" +
 	"\rFoundingEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a@\n" +
 	"\x12RaftAddressesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc2\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
+	"\x06_epoch\"\xc2\x02\n" +
 	"\tRaftHello\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12 \n" +
@@ -6226,7 +6721,47 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\x12<\n" +
 	"\bidentify\x18\x02 \x01(\v2 .fanout.tree.v1.IdentifyResponseR\bidentify\x120\n" +
 	"\x04join\x18\x03 \x01(\v2\x1c.fanout.tree.v1.JoinResponseR\x04join\x12\x18\n" +
-	"\aremoved\x18\x04 \x01(\bR\aremoved2\xa6\x06\n" +
+	"\aremoved\x18\x04 \x01(\bR\aremoved\"y\n" +
+	"\x0eRecoveryAnswer\x12\x14\n" +
+	"\x05rival\x18\x01 \x01(\tR\x05rival\x12\x1e\n" +
+	"\n" +
+	"succession\x18\x02 \x01(\rR\n" +
+	"succession\x121\n" +
+	"\x06freeze\x18\x03 \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\"\x90\x01\n" +
+	"\rRecoveryOrder\x12\x17\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun\x12!\n" +
+	"\fskip_offline\x18\x02 \x01(\bR\vskipOffline\x12\x18\n" +
+	"\areplace\x18\x03 \x03(\tR\areplace\x12)\n" +
+	"\x10without_policies\x18\x04 \x01(\bR\x0fwithoutPolicies\"\xe9\x03\n" +
+	"\x0eRecoveryReport\x12\x1a\n" +
+	"\bfinished\x18\x01 \x01(\bR\bfinished\x12\x1e\n" +
+	"\n" +
+	"succession\x18\x02 \x01(\rR\n" +
+	"succession\x12\x1a\n" +
+	"\banswered\x18\x03 \x03(\tR\banswered\x12\x18\n" +
+	"\amissing\x18\x04 \x03(\tR\amissing\x12.\n" +
+	"\x05taken\x18\x05 \x03(\v2\x18.fanout.tree.v1.NewerRefR\x05taken\x12\x1f\n" +
+	"\vtaken_total\x18\x06 \x01(\rR\n" +
+	"takenTotal\x126\n" +
+	"\tundecided\x18\a \x03(\v2\x18.fanout.tree.v1.NewerRefR\tundecided\x12'\n" +
+	"\x0fundecided_total\x18\b \x01(\rR\x0eundecidedTotal\x12\x12\n" +
+	"\x04held\x18\t \x03(\tR\x04held\x12\x17\n" +
+	"\atoo_old\x18\n" +
+	" \x03(\tR\x06tooOld\x12\x1a\n" +
+	"\bunsigned\x18\v \x03(\tR\bunsigned\x12\x16\n" +
+	"\x06former\x18\f \x01(\tR\x06former\x12\x16\n" +
+	"\x06rivals\x18\r \x03(\tR\x06rivals\x12\x1e\n" +
+	"\n" +
+	"unverified\x18\x0e \x01(\rR\n" +
+	"unverified\x12\x1a\n" +
+	"\bsettings\x18\x0f \x03(\tR\bsettings\"P\n" +
+	"\bNewerRef\x12\x10\n" +
+	"\x03ref\x18\x01 \x01(\tR\x03ref\x122\n" +
+	"\x06images\x18\x02 \x03(\v2\x1a.fanout.tree.v1.ShownImageR\x06images\"<\n" +
+	"\n" +
+	"ShownImage\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x16\n" +
+	"\x06groups\x18\x02 \x03(\tR\x06groups2\xa6\x06\n" +
 	"\vTreeService\x12K\n" +
 	"\x06Attach\x12\x1d.fanout.tree.v1.AttachRequest\x1a\x1e.fanout.tree.v1.AttachResponse(\x010\x01\x12K\n" +
 	"\x06Follow\x12\x1d.fanout.tree.v1.FollowRequest\x1a\x1e.fanout.tree.v1.FollowResponse(\x010\x01\x12J\n" +
@@ -6253,7 +6788,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*ReportDownRequest)(nil),     // 0: fanout.tree.v1.ReportDownRequest
 	(*ReportDownResponse)(nil),    // 1: fanout.tree.v1.ReportDownResponse
@@ -6318,185 +6853,197 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*JoinRequest)(nil),           // 60: fanout.tree.v1.JoinRequest
 	(*JoinResponse)(nil),          // 61: fanout.tree.v1.JoinResponse
 	(*RaftReply)(nil),             // 62: fanout.tree.v1.RaftReply
-	nil,                           // 63: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 64: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 65: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 66: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 67: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 68: fanout.catalog.v1.Record
-	(*v1.Access)(nil),             // 69: fanout.catalog.v1.Access
-	(*v1.Position)(nil),           // 70: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 71: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 72: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 73: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 74: fanout.catalog.v1.Partial
-	(*v1.Ancestor)(nil),           // 75: fanout.catalog.v1.Ancestor
-	(*v1.Freeze)(nil),             // 76: fanout.catalog.v1.Freeze
-	(*v11.Manifest)(nil),          // 77: fanout.transfer.v1.Manifest
-	(*v1.FrozenTag)(nil),          // 78: fanout.catalog.v1.FrozenTag
-	(*timestamppb.Timestamp)(nil), // 79: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 80: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 81: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 82: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 83: fanout.catalog.v1.RateOverride
-	(*v1.GroupValues)(nil),        // 84: fanout.catalog.v1.GroupValues
-	(v11.DeltaStep)(0),            // 85: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 86: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 87: fanout.catalog.v1.Change
+	(*RecoveryAnswer)(nil),        // 63: fanout.tree.v1.RecoveryAnswer
+	(*RecoveryOrder)(nil),         // 64: fanout.tree.v1.RecoveryOrder
+	(*RecoveryReport)(nil),        // 65: fanout.tree.v1.RecoveryReport
+	(*NewerRef)(nil),              // 66: fanout.tree.v1.NewerRef
+	(*ShownImage)(nil),            // 67: fanout.tree.v1.ShownImage
+	nil,                           // 68: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 69: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 70: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 71: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 72: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 73: fanout.catalog.v1.Record
+	(*v1.Access)(nil),             // 74: fanout.catalog.v1.Access
+	(*v1.Position)(nil),           // 75: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 76: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 77: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 78: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 79: fanout.catalog.v1.Partial
+	(*v1.Ancestor)(nil),           // 80: fanout.catalog.v1.Ancestor
+	(*v1.Freeze)(nil),             // 81: fanout.catalog.v1.Freeze
+	(*v11.Manifest)(nil),          // 82: fanout.transfer.v1.Manifest
+	(*v1.FrozenTag)(nil),          // 83: fanout.catalog.v1.FrozenTag
+	(*timestamppb.Timestamp)(nil), // 84: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 85: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 86: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 87: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 88: fanout.catalog.v1.RateOverride
+	(*v1.GroupValues)(nil),        // 89: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 90: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 91: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 92: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
 	45,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
-	68,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	68,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	69,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
-	68,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
-	12,  // 5: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
-	15,  // 6: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
-	16,  // 7: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
-	28,  // 8: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	70,  // 9: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	71,  // 10: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	63,  // 11: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	72,  // 12: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	73,  // 13: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	74,  // 14: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	70,  // 15: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
-	18,  // 16: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
-	19,  // 17: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
-	23,  // 18: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
-	24,  // 19: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
-	20,  // 20: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	70,  // 21: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	75,  // 22: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	20,  // 23: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	76,  // 24: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
-	22,  // 25: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	21,  // 26: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 27: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
-	68,  // 28: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	77,  // 29: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	70,  // 30: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	71,  // 31: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	78,  // 32: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	70,  // 33: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	79,  // 34: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	76,  // 35: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
-	25,  // 36: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 37: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	69,  // 38: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
-	6,   // 39: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	80,  // 40: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	79,  // 41: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	43,  // 42: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
-	27,  // 43: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	79,  // 44: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
-	29,  // 45: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
-	30,  // 46: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	43,  // 47: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	48,  // 48: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	70,  // 49: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	64,  // 50: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	79,  // 51: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	71,  // 52: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	81,  // 53: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	76,  // 54: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	79,  // 55: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	71,  // 56: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	82,  // 57: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	83,  // 58: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	84,  // 59: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	79,  // 60: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	42,  // 61: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	42,  // 62: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	79,  // 63: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	79,  // 64: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	79,  // 65: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	79,  // 66: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	71,  // 67: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	79,  // 68: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	45,  // 69: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	41,  // 70: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	79,  // 71: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	40,  // 72: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	79,  // 73: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	38,  // 74: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	37,  // 75: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	45,  // 76: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	36,  // 77: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
-	46,  // 78: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	45,  // 79: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
-	35,  // 80: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	34,  // 81: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
-	33,  // 82: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
-	79,  // 83: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
-	31,  // 84: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
-	32,  // 85: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
-	71,  // 86: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
-	79,  // 87: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	39,  // 88: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	45,  // 89: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	79,  // 90: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
-	79,  // 91: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	79,  // 92: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	45,  // 93: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	47,  // 94: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	44,  // 95: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	46,  // 96: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	46,  // 97: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
-	46,  // 98: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	79,  // 99: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
-	46,  // 100: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
-	79,  // 101: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	85,  // 102: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	86,  // 103: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	28,  // 104: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	50,  // 105: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	65,  // 106: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	52,  // 107: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	22,  // 108: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	22,  // 109: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	25,  // 110: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 111: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	50,  // 112: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 113: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	21,  // 114: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 115: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	87,  // 116: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	55,  // 117: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	68,  // 118: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	66,  // 119: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	67,  // 120: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	59,  // 121: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	56,  // 122: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	60,  // 123: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	86,  // 124: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	57,  // 125: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	61,  // 126: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	14,  // 127: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	49,  // 128: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	53,  // 129: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 130: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 131: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 132: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	56,  // 133: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 134: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 135: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 136: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 137: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	51,  // 138: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	54,  // 139: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 140: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 141: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 142: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	57,  // 143: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 144: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 145: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 146: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	137, // [137:147] is the sub-list for method output_type
-	127, // [127:137] is the sub-list for method input_type
-	127, // [127:127] is the sub-list for extension type_name
-	127, // [127:127] is the sub-list for extension extendee
-	0,   // [0:127] is the sub-list for field type_name
+	73,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	73,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	74,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
+	73,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
+	63,  // 5: fanout.tree.v1.RemindRequest.answer:type_name -> fanout.tree.v1.RecoveryAnswer
+	6,   // 6: fanout.tree.v1.RemindRequest.successor:type_name -> fanout.tree.v1.Trust
+	12,  // 7: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
+	15,  // 8: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
+	16,  // 9: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
+	28,  // 10: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	75,  // 11: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	76,  // 12: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	68,  // 13: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	77,  // 14: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	78,  // 15: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	79,  // 16: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	75,  // 17: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	18,  // 18: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
+	19,  // 19: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
+	23,  // 20: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
+	24,  // 21: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
+	20,  // 22: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
+	75,  // 23: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	80,  // 24: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	20,  // 25: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
+	81,  // 26: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
+	6,   // 27: fanout.tree.v1.Welcome.trust:type_name -> fanout.tree.v1.Trust
+	22,  // 28: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
+	21,  // 29: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 30: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
+	73,  // 31: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	82,  // 32: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	75,  // 33: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	76,  // 34: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	83,  // 35: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	75,  // 36: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	84,  // 37: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	81,  // 38: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	25,  // 39: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 40: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
+	74,  // 41: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	6,   // 42: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
+	85,  // 43: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	84,  // 44: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	43,  // 45: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	27,  // 46: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	84,  // 47: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	29,  // 48: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
+	30,  // 49: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
+	43,  // 50: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	48,  // 51: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	75,  // 52: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	69,  // 53: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	84,  // 54: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	76,  // 55: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	86,  // 56: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	81,  // 57: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	84,  // 58: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	76,  // 59: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	87,  // 60: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	88,  // 61: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	89,  // 62: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	84,  // 63: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	42,  // 64: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	42,  // 65: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	84,  // 66: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	84,  // 67: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	84,  // 68: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	84,  // 69: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	76,  // 70: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	84,  // 71: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	45,  // 72: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	41,  // 73: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	84,  // 74: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	40,  // 75: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	84,  // 76: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	38,  // 77: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	37,  // 78: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	45,  // 79: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	36,  // 80: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
+	46,  // 81: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	45,  // 82: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
+	35,  // 83: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	34,  // 84: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
+	33,  // 85: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
+	84,  // 86: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
+	31,  // 87: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
+	32,  // 88: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
+	76,  // 89: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
+	84,  // 90: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	39,  // 91: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	45,  // 92: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	84,  // 93: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	84,  // 94: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	84,  // 95: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	45,  // 96: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	47,  // 97: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	44,  // 98: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	46,  // 99: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	46,  // 100: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	46,  // 101: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	84,  // 102: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
+	46,  // 103: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	84,  // 104: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	90,  // 105: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	91,  // 106: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	28,  // 107: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	50,  // 108: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	70,  // 109: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	52,  // 110: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	22,  // 111: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	22,  // 112: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	25,  // 113: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 114: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	50,  // 115: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 116: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	21,  // 117: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 118: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	92,  // 119: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	55,  // 120: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	73,  // 121: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	71,  // 122: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	72,  // 123: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	59,  // 124: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	56,  // 125: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	60,  // 126: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	91,  // 127: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	57,  // 128: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	61,  // 129: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	81,  // 130: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
+	66,  // 131: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
+	66,  // 132: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
+	67,  // 133: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
+	14,  // 134: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	49,  // 135: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	53,  // 136: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 137: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 138: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 139: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	56,  // 140: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 141: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 142: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 143: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 144: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	51,  // 145: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	54,  // 146: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 147: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 148: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 149: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	57,  // 150: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 151: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 152: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 153: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	144, // [144:154] is the sub-list for method output_type
+	134, // [134:144] is the sub-list for method input_type
+	134, // [134:134] is the sub-list for extension type_name
+	134, // [134:134] is the sub-list for extension extendee
+	0,   // [0:134] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -6522,6 +7069,8 @@ func file_fanout_tree_v1_tree_proto_init() {
 		(*AttachResponse_Parents)(nil),
 	}
 	file_fanout_tree_v1_tree_proto_msgTypes[23].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[29].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[57].OneofWrappers = []any{}
 	file_fanout_tree_v1_tree_proto_msgTypes[58].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
@@ -6533,7 +7082,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   68,
+			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -24,6 +24,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
 
 // CatalogHandlers save and restore the catalog, and manage its policies, takeovers and waiting deletions.
@@ -135,8 +136,9 @@ func (s *CatalogHandlers) RestoreCatalog(
 			actor, phrase.Count(records, "record"), phrase.Count(len(saved.Policies()), "policy", "policies"),
 			phrase.Count(len(saved.Rollouts()), "rollout"),
 			from.GetEpoch(), at.GetRevision(), at.GetEpoch()))
+	report, _ := s.Node.FinishRestore(ctx, actor, &treev1.RecoveryOrder{DryRun: true}) // the restore has succeeded in any case
 	return stream.SendAndClose(&adminv1.RestoreCatalogResponse{Epoch: at.GetEpoch(), From: from.GetEpoch(),
-		Revision: at.GetRevision(), Records: uint64(records)})
+		Revision: at.GetRevision(), Records: uint64(records), Report: report})
 }
 
 // recordsIn yields the records of a saved catalog.
@@ -153,29 +155,6 @@ func recordsIn(file io.ReaderAt) iter.Seq2[*catalogv1.Record, error] {
 			yield(nil, err)
 		}
 	}
-}
-
-// AcceptEpoch implements adminv1.AdminServiceServer.
-func (s *CatalogHandlers) AcceptEpoch(
-	ctx context.Context, req *adminv1.AcceptEpochRequest,
-) (*adminv1.AcceptEpochResponse, error) {
-	actor, err := s.actor(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return route.AtRoot(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.AcceptEpoch,
-		func(ctx context.Context) (*adminv1.AcceptEpochResponse, error) {
-			loses := s.Node.EpochLoss(req.GetEpoch())
-			epoch, held, err := s.Node.AcceptEpoch(ctx, actor, req.GetEpoch())
-			if err != nil {
-				return nil, catalogStatus(err)
-			}
-			s.Events.Normal("EpochAccepted", "",
-				fmt.Sprintf("%s accepted epoch %s in place of epoch %s, which was held up to revision %d", actor, epoch,
-					held.GetEpoch(), held.GetRevision()))
-			return &adminv1.AcceptEpochResponse{Epoch: epoch, Held: held.GetEpoch(),
-				HeldRevision: held.GetRevision(), Loses: loses}, nil
-		})
 }
 
 // catalogStatus converts an error of these calls for the caller.

@@ -3,6 +3,7 @@ package history
 import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -28,6 +29,9 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		stored, _ := snap.Get(ref) // a release that has not reached this group, or was rolled back, only looks deleted
 		in.HistoryFull = catalog.Tombstone(stored) && desired.ChangedBy(stored) == ""
 	}
+	if rec != nil && !h.Config.Headquarters() {
+		compareWithBackup(&in, snap, st.LastChange(observed))
+	}
 	if h.Config.Headquarters() {
 		in.Place = reconcile.Headquarters
 		in.PublishMatch = desired.Publishable(set.GetPublish(), ref)
@@ -36,6 +40,20 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		in.Existing = h.isOld(ref, rec, st, observed)
 	}
 	return in
+}
+
+// compareWithBackup completes the input for a tag whose last change a restore of headquarters has lost.
+func compareWithBackup(in *reconcile.Input, snap *catalog.Snapshot, last *catalogv1.Decision) {
+	history := recovery.HistoryOf(snap)
+	if !history.IsLost(last) {
+		return
+	}
+	movesBack := snap.Recovery().GetMoveBackTo() == history.Epoch
+	in.BaseIsNewer = !movesBack && history.Keeps(last, in.Theirs, catalog.TagDigest(in.Theirs))
+	if !in.BaseIsNewer && in.Theirs.GetDeleted() && last.GetDigest() != "" {
+		// The record does not know the image, but it came from an earlier one. So the deletion applies to it.
+		in.BaseRevision = 1
+	}
 }
 
 // PushedHere reports whether this registry shows a record because it was pushed there. If the registry was

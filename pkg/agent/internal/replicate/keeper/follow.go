@@ -70,7 +70,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 	changes, stop := f.Node.Watch()
 	defer stop()
 	var seen, read uint64 // read is how far a resync was followed
-	var epoch, scope string
+	var epoch, scope, moveBackTo string
 	var replaced bool // it lasts until no resync runs, since one may follow another at once
 	var keep uint32
 	var rule *catalogv1.KeepRule
@@ -99,6 +99,9 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 		if now := f.Desired.Takeovers(); now != taken { // each ref may need another treatment
 			taken, seen = now, 0
 			f.Report.Set()
+		}
+		if now := snap.Recovery().GetMoveBackTo(); now != moveBackTo {
+			moveBackTo, seen = now, 0
 		}
 		if seen == 0 {
 			f.quiet = max(f.quiet, f.Desired.BeforeRecent(snap))

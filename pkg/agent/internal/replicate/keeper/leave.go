@@ -43,6 +43,10 @@ func (k *Keeper) report(ctx context.Context, f *facts, v reconcile.Verdict) erro
 	if f.observed == "" && f.Deletion != nil {
 		return k.Publisher.EndDeletion(ctx, f.wanted)
 	}
+	if f.BaseIsNewer {
+		k.leave(f, refs.Drifted, v.Reason, causes.NewerThanBackup(f.ref, f.state.LastChange(f.observed).GetDigest()))
+		return nil
+	}
 	k.Events.Warning("Drift", f.ref.String(), v.Reason)
 	k.leave(f, refs.Drifted, v.Reason, k.ExplainDrift(f.ref, f.observed))
 	return nil

@@ -5,6 +5,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -20,7 +21,7 @@ func (pl *Planner) Changing(
 		return items, nil, nil
 	}
 	for _, it := range items {
-		if snap.Changes(p, it) || snap.MakesLive(p, it) {
+		if snap.Changes(p, it) || snap.MakesLive(p, it) || isFromBackup(snap, it) {
 			changing = append(changing, it)
 		} else {
 			unchanged = append(unchanged, it)
@@ -37,6 +38,14 @@ func (pl *Planner) Changing(
 		return nil, items, nil
 	}
 	return nil, items, before
+}
+
+// isFromBackup reports whether the image of an item was last chosen before a restore of headquarters. A site may show a
+// newer one then, and keeps that until somebody chooses again.
+func isFromBackup(snap *catalog.Snapshot, it *catalogv1.RolloutItem) bool {
+	rec, _ := snap.Get(catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+	history := recovery.HistoryOf(snap)
+	return snap.Recovery() != nil && history.Decided(rec, it.GetTarget().GetDigest()).GetEpoch() != history.Epoch
 }
 
 // broughtBy returns the last rollout that brought one of some images; nil if there is none.

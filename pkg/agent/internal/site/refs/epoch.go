@@ -3,6 +3,7 @@ package refs
 import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -49,10 +50,23 @@ func (st Stored) MissedDeletion(snap *catalog.Snapshot) bool {
 	return wasDelivered && revision <= snap.PrunedEarly() && snap.NeverLostRecords()
 }
 
-// revisionIn returns a record's revision, or 0 if it is not known to which epoch the revision belongs.
-func revisionIn(snap *catalog.Snapshot, wanted *catalogv1.Record) uint64 {
-	if snap.EpochOf(wanted) == "" {
-		return 0
+// LastChange returns the change of the catalog that this site has carried out last for a tag, which shows a digest now.
+func (st Stored) LastChange(shows string) *catalogv1.Decision {
+	if st.Intent != "" && st.Intent == shows {
+		return &catalogv1.Decision{Digest: st.Intent, Epoch: st.Epoch, Revision: st.IntentRevision}
 	}
-	return wanted.GetRevision()
+	return &catalogv1.Decision{Digest: st.Base, Epoch: st.Epoch, Revision: st.BaseRevision}
+}
+
+// changeOf returns the epoch and the revision of a record. The revision is 0 if its epoch is not known. A record that a
+// restored catalog is just replacing belongs to the saved epoch, so the site still knows afterwards that it is ahead.
+func changeOf(snap *catalog.Snapshot, wanted *catalogv1.Record) (epoch string, revision uint64) {
+	history := recovery.HistoryOf(snap)
+	if snap.EpochOf(wanted) != "" {
+		return history.Epoch, wanted.GetRevision()
+	}
+	if len(history.Ancestors) == 0 {
+		return history.Epoch, 0
+	}
+	return history.Ancestors[len(history.Ancestors)-1].GetPosition().GetEpoch(), wanted.GetRevision()
 }

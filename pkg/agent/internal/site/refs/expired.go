@@ -17,7 +17,8 @@ func (st Stored) Shows() bool { return st.Base != "" || st.Intent != "" || st.Ex
 // again, the tag is delivered like a new one.
 func (t *Table) Lost(wanted *catalogv1.Record, since time.Time) error {
 	ref, snap := catalog.RefOf(wanted), t.deps.Desired.Catalog()
-	st := store.RefState{BaseRevision: revisionIn(snap, wanted), Epoch: snap.Position().GetEpoch(), At: since}
+	st := store.RefState{At: since}
+	st.Epoch, st.BaseRevision = changeOf(snap, wanted)
 	if err := t.put(ref, st); err != nil {
 		return err
 	}

@@ -157,8 +157,8 @@ func (t *Table) Intend(wanted *catalogv1.Record, shows string) error {
 	if st = st.In(snap); st.Existing {
 		st.Base, st.Existing = shows, false // now the digest from before the agent is known
 	}
-	st.Intent, st.IntentRevision = wanted.GetTarget().GetDigest(), revisionIn(snap, wanted)
-	st.Epoch, st.At = snap.Position().GetEpoch(), t.deps.Env.Now()
+	st.Intent, st.At = wanted.GetTarget().GetDigest(), t.deps.Env.Now()
+	st.Epoch, st.IntentRevision = changeOf(snap, wanted)
 	return t.put(ref, st.RefState)
 }
 
@@ -180,7 +180,8 @@ func (t *Table) Delivered(wanted *catalogv1.Record, since time.Time) error {
 	if err != nil {
 		return err
 	}
-	st := store.RefState{BaseRevision: revisionIn(snap, wanted), Epoch: snap.Position().GetEpoch(), At: since}
+	st := store.RefState{At: since}
+	st.Epoch, st.BaseRevision = changeOf(snap, wanted)
 	if digest := catalog.TagDigest(wanted); digest != "" {
 		st.Receipt = laterReceipt(was.Receipt, t.takeReceipt(ref, digest), digest)
 		record, _ := snap.Get(ref)

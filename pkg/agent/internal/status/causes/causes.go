@@ -38,6 +38,7 @@ var widerCauses = map[string]string{
 	"holds-refused":                "registry-refuses",
 	cause.ImageDoesNotFit:          cause.RegistryDisk,
 	"manifest-refused":             "registry-refuses",
+	cause.NewerThanBackup:          cause.Drift,
 	cause.NewerData:                cause.Older,
 	"old-format":                   "content-invalid",
 	"policy-faulty":                "refused-by-catalog",

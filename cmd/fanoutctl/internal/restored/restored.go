@@ -1,0 +1,171 @@
+// Package restored presents what the tree knows beyond the backup of a restored headquarters.
+package restored
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/view"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// The most names and refs that one list of the text has.
+const (
+	maxNames = 10
+	maxTaken = 20
+)
+
+// Report is the document of "restore --finish". Its fields are those of treev1.RecoveryReport.
+type Report struct {
+	SchemaVersion  int      `json:"schemaVersion"`
+	Finished       bool     `json:"finished"`
+	Succession     uint32   `json:"succession"`
+	Answered       []string `json:"answered,omitempty"`
+	Missing        []string `json:"missing,omitempty"`
+	Taken          []Ref    `json:"taken,omitempty"`
+	TakenTotal     int      `json:"takenTotal"`
+	Undecided      []Ref    `json:"undecided,omitempty"`
+	UndecidedTotal int      `json:"undecidedTotal"`
+	Settings       []string `json:"settings,omitempty"`
+	Held           []string `json:"held,omitempty"`
+	TooOld         []string `json:"tooOld,omitempty"`
+	Unsigned       []string `json:"unsigned,omitempty"`
+	Unverified     int      `json:"unverified,omitempty"`
+	Former         string   `json:"former,omitempty"`
+	Rivals         []string `json:"rivals,omitempty"`
+}
+
+// Ref is a ref that has changed since the backup.
+type Ref struct {
+	Ref    string  `json:"ref"`
+	Images []Image `json:"images"`
+}
+
+// Image is what some groups show by a ref. Without groups, all do. Without a digest, they lack the tag.
+type Image struct {
+	Digest string   `json:"digest,omitempty"`
+	Groups []string `json:"groups,omitempty"`
+}
+
+// Of returns the document for a report.
+func Of(r *treev1.RecoveryReport) Report {
+	return Report{
+		SchemaVersion: view.SchemaVersion, Finished: r.GetFinished(), Succession: r.GetSuccession(),
+		Answered: r.GetAnswered(), Missing: r.GetMissing(),
+		Taken: refsOf(r.GetTaken()), TakenTotal: int(r.GetTakenTotal()),
+		Undecided: refsOf(r.GetUndecided()), UndecidedTotal: int(r.GetUndecidedTotal()),
+		Settings: r.GetSettings(), Held: r.GetHeld(), TooOld: r.GetTooOld(), Unsigned: r.GetUnsigned(),
+		Unverified: int(r.GetUnverified()), Former: r.GetFormer(), Rivals: r.GetRivals(),
+	}
+}
+
+func refsOf(list []*treev1.NewerRef) (refs []Ref) {
+	for _, r := range list {
+		ref := Ref{Ref: r.GetRef()}
+		for _, image := range r.GetImages() {
+			ref.Images = append(ref.Images, Image{image.GetDigest(), image.GetGroups()})
+		}
+		refs = append(refs, ref)
+	}
+	return refs
+}
+
+// lines collects the text. All names come from other machines, so it cleans each line.
+type lines struct{ strings.Builder }
+
+func (l *lines) add(format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	words := strings.TrimLeft(text, " ")
+	l.WriteString(text[:len(text)-len(words)] + view.Clean(words) + "\n")
+}
+
+// addNames adds a line about some names, if there are any.
+func (l *lines) addNames(format string, names []string) {
+	if len(names) > 0 {
+		l.add(format, phrase.List(names, maxNames))
+	}
+}
+
+// Text returns the report for a terminal.
+func (r Report) Text(view.Style) string {
+	var l lines
+	l.addNames("Answered: %s.", r.Answered)
+	l.addNames("No answer from %s. What is newer there stays there, and status will list it.", r.Missing)
+	r.addTaken(&l)
+	r.addUndecided(&l)
+	if r.Unverified > 0 {
+		l.add("Ignored %s without a valid signature. The sites keep those tags.", phrase.Count(r.Unverified, "record"))
+	}
+	l.addNames("Pushes to %s wait, since a policy may be lost. Apply it, or run: fanoutctl restore --finish --without-policies", r.Held)
+	l.addNames("These groups follow when you have upgraded their agents: %s.", r.TooOld)
+	l.addNames("These groups can't verify this headquarters: %s. Run this at each, from the top down: fanoutctl epoch accept", r.Unsigned)
+	if r.Finished {
+		l.add("The restore is finished, as succession %d. To see the groups follow, run: fanoutctl status", r.Succession)
+		return l.String()
+	}
+	l.addNames("Some groups follow another restored headquarters. To replace it, add --replace for: %s", r.Rivals)
+	if r.Former != "" {
+		l.add("The old headquarters still answers at %s, so this one can't take its place.", r.Former)
+	}
+	l.add("Policies, plans and budgets are those of the backup. To apply later ones, run: fanoutctl apply -f DIR")
+	l.add("The restore is not finished, so nothing is published.")
+	return l.String()
+}
+
+func (r Report) addTaken(l *lines) {
+	verb := "takes"
+	if r.Finished {
+		verb = "has taken"
+	}
+	l.addNames("Headquarters "+verb+" back newer settings: %s.", r.Settings)
+	if r.TakenTotal == 0 {
+		return
+	}
+	l.add("Headquarters %s back %s:", verb, phrase.Count(r.TakenTotal, "newer ref"))
+	listed := r.Taken[:min(len(r.Taken), maxTaken)]
+	for _, ref := range listed {
+		var images []string
+		for _, image := range ref.Images {
+			images = append(images, image.String())
+		}
+		l.add("  %s: %s", ref.Ref, strings.Join(images, "; "))
+	}
+	if more := r.TakenTotal - len(listed); more > 0 {
+		l.add("  and %d more", more)
+	}
+}
+
+func (r Report) addUndecided(l *lines) {
+	if r.UndecidedTotal == 0 {
+		return
+	}
+	l.add("For %s, the groups differ or some have not answered. Each keeps its image until you choose one:",
+		phrase.Count(r.UndecidedTotal, "ref"))
+	for _, ref := range r.Undecided {
+		repository, tag, _ := strings.Cut(ref.Ref, ":")
+		for _, image := range ref.Images {
+			l.add("  %s: %s", ref.Ref, image)
+			if image.Digest == "" {
+				l.add("    fanoutctl unpublish %s", ref.Ref)
+			} else {
+				l.add("    fanoutctl promote %s@%s --as %s", repository, image.Digest, tag)
+			}
+		}
+	}
+	if more := r.UndecidedTotal - len(r.Undecided); more > 0 {
+		l.add("  and %d more, which status will list", more)
+	}
+}
+
+func (i Image) String() string {
+	text := digests.Short(i.Digest)
+	if i.Digest == "" {
+		text = "no image"
+	}
+	if len(i.Groups) > 0 {
+		text += " at " + phrase.List(i.Groups, maxNames)
+	}
+	return text
+}

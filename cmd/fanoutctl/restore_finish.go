@@ -1,0 +1,80 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/restored"
+	"github.com/fanout-io/fanout/internal/wait"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// answerTime is how long the groups may take to find a headquarters that has just started.
+const answerTime = 45 * time.Second
+
+// finishFlags are the flags of "restore --finish".
+type finishFlags struct {
+	yes   bool
+	order treev1.RecoveryOrder
+}
+
+func (f *finishFlags) add(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&f.yes, "yes", false, "finish without asking, and confirm that the settings are complete")
+	cmd.Flags().BoolVar(&f.order.DryRun, "dry-run", false, "with --finish: only show what the tree knows beyond the backup")
+	cmd.Flags().BoolVar(&f.order.SkipOffline, "skip-offline", false, "finish although some groups have not answered")
+	cmd.Flags().StringArrayVar(&f.order.Replace, "replace", nil, "`EPOCH` of another restored headquarters, whose groups must follow this one")
+	cmd.Flags().BoolVar(&f.order.WithoutPolicies, "without-policies", false, "publish the pushes that wait for a lost policy")
+}
+
+// finishRestore shows what the tree knows beyond the backup, asks, and finishes the restore.
+func (a *app) finishRestore(ctx context.Context, c *client.Client, f *finishFlags) error {
+	report, err := a.awaitAnswers(ctx, c)
+	if err != nil {
+		return err
+	}
+	if f.order.DryRun {
+		return a.print(restored.Of(report))
+	}
+	willRefuse := report.GetFormer() != "" || len(report.GetMissing()) > 0 && !f.order.SkipOffline
+	if !report.GetFinished() && (willRefuse || !f.yes) {
+		fmt.Fprint(a.stderr, a.textOf(restored.Of(report), a.err))
+	}
+	if !report.GetFinished() && !willRefuse && !f.yes {
+		if !a.asks {
+			return wrongUsage("confirmation is required, but this is not a terminal", "To finish without confirmation, use --yes.")
+		}
+		if err := a.confirm(ctx, "Are the settings complete, and should all groups follow this headquarters?",
+			"the restore is not finished"); err != nil {
+			return err
+		}
+	}
+	r, err := client.Call(ctx, c.FinishRestore, &adminv1.FinishRestoreRequest{Order: &f.order})
+	if err != nil {
+		return err
+	}
+	return a.print(restored.Of(r.GetReport()))
+}
+
+// awaitAnswers returns the report when all groups have answered, or have had the time to.
+func (a *app) awaitAnswers(ctx context.Context, c *client.Client) (*treev1.RecoveryReport, error) {
+	deadline := time.Now().Add(answerTime)
+	for first := true; ; first = false {
+		r, err := client.Call(ctx, c.FinishRestore, &adminv1.FinishRestoreRequest{Order: &treev1.RecoveryOrder{DryRun: true}})
+		report := r.GetReport()
+		moreMayCome := len(report.GetMissing()) > 0 && !report.GetFinished() && report.GetFormer() == ""
+		if !moreMayCome || time.Now().After(deadline) {
+			return report, err
+		}
+		if first {
+			fmt.Fprintln(a.stderr, "Waiting for the groups to answer.")
+		}
+		if !wait.Sleep(ctx, time.Second) {
+			return nil, context.Cause(ctx)
+		}
+	}
+}

@@ -1,0 +1,114 @@
+// Package recovery decides what is newer after headquarters was restored from a backup. DESIGN.md has the model.
+package recovery
+
+import (
+	"cmp"
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Level is the feature level from which a group stores a Recovery, and its sites keep newer tags.
+const Level = 10
+
+// IsPending reports whether a headquarters was restored, and the restore is not finished.
+func IsPending(r *catalogv1.Recovery) bool {
+	return r.GetPhase() != catalogv1.Recovery_PHASE_UNSPECIFIED && !IsReplaced(r)
+}
+
+// IsReplaced reports whether a headquarters knows that it has a successor.
+func IsReplaced(r *catalogv1.Recovery) bool { return r.GetPhase() == catalogv1.Recovery_PHASE_REPLACED }
+
+// Catalog is what this package reads of a catalog. *catalog.Snapshot implements it.
+type Catalog interface {
+	Position() *catalogv1.Position
+	Ancestors() []*catalogv1.Ancestor
+}
+
+// History is an epoch with its ancestors. It orders the changes of all these epochs, including the lost ones.
+type History struct {
+	Epoch     string
+	Ancestors []*catalogv1.Ancestor // oldest first
+}
+
+// HistoryOf returns the history of a catalog.
+func HistoryOf(c Catalog) History { return History{c.Position().GetEpoch(), c.Ancestors()} }
+
+func (h History) index(epoch string) int {
+	return slices.IndexFunc(h.Ancestors, func(a *catalogv1.Ancestor) bool { return a.GetPosition().GetEpoch() == epoch })
+}
+
+// rank orders epochs. An unknown one comes from another restore, so it is later than the ancestors.
+func (h History) rank(epoch string) int {
+	switch i := h.index(epoch); {
+	case epoch == "":
+		return -1
+	case epoch == h.Epoch:
+		return len(h.Ancestors) + 1
+	case i >= 0:
+		return i
+	}
+	return len(h.Ancestors)
+}
+
+// Compare returns a negative number if x is the earlier change, and a positive one if y is. Nil is the earliest.
+func (h History) Compare(x, y *catalogv1.Decision) int {
+	return cmp.Or(cmp.Compare(h.rank(x.GetEpoch()), h.rank(y.GetEpoch())), cmp.Compare(x.GetRevision(), y.GetRevision()))
+}
+
+// IsLost reports whether the history may lack a change.
+func (h History) IsLost(change *catalogv1.Decision) bool {
+	if change.GetEpoch() == "" || change.GetEpoch() == h.Epoch || change.GetRevision() == 0 || len(h.Ancestors) == 0 {
+		return false
+	}
+	i := h.index(change.GetEpoch())
+	return i < 0 || h.Ancestors[i].GetAdopted() || change.GetRevision() > h.Ancestors[i].GetPosition().GetRevision()
+}
+
+// Common returns the last revision that two histories share. ok is false if they have none.
+func (h History) Common(other History) (revision uint64, ok bool) {
+	for _, a := range slices.Backward(h.Ancestors) {
+		saved := a.GetPosition()
+		if saved.GetEpoch() == other.Epoch {
+			return saved.GetRevision(), true
+		}
+		if i := other.index(saved.GetEpoch()); i >= 0 {
+			return min(saved.GetRevision(), other.Ancestors[i].GetPosition().GetRevision()), true
+		}
+	}
+	return 0, false
+}
+
+// Find returns the entry for a digest, or nil.
+func Find(list []*catalogv1.Decision, digest string) *catalogv1.Decision {
+	for _, d := range list {
+		if d.GetDigest() == digest {
+			return d
+		}
+	}
+	return nil
+}
+
+// Decided returns the change in which an image of a record was chosen. The digest is empty for a missing tag.
+func (h History) Decided(rec *catalogv1.Record, digest string) *catalogv1.Decision {
+	if d := Find(rec.GetLifecycle().GetDecisions(), digest); d != nil {
+		return d
+	}
+	d := &catalogv1.Decision{Digest: digest, Epoch: h.Epoch, Revision: rec.GetRevision()}
+	for _, a := range slices.Backward(h.Ancestors) {
+		if d.Revision <= a.GetPosition().GetRevision() {
+			d.Epoch = a.GetPosition().GetEpoch()
+		}
+	}
+	return d
+}
+
+// Keeps reports whether a site keeps what it has delivered, although a record wants another digest there.
+func (h History) Keeps(delivered *catalogv1.Decision, rec *catalogv1.Record, wanted string) bool {
+	digest := delivered.GetDigest()
+	if !h.IsLost(delivered) || digest == wanted || slices.Contains(rec.GetLifecycle().GetPurged(), digest) {
+		return false
+	}
+	withdrawn := Find(rec.GetLifecycle().GetWithdrawn(), digest)
+	return h.Compare(h.Decided(rec, wanted), delivered) < 0 && h.Compare(withdrawn, delivered) < 0
+}

@@ -1,0 +1,96 @@
+package catalog
+
+import (
+	"cmp"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// After a restore, a site may show a newer image than its record has. It must be able to tell a change that moves its tag
+// from one that only adds a signature or a staged push. So a record says when its older images were chosen.
+
+// decide notes in which change an image of a ref was chosen.
+func (e *edit) decide(ref Ref, d *catalogv1.Decision) {
+	if e.decided == nil {
+		e.decided = map[Ref]*catalogv1.Decision{}
+	}
+	e.decided[ref] = d
+}
+
+// decideNow notes that this edit chooses an image for a ref, or with an empty digest that it deletes the tag.
+func (e *edit) decideNow(ref Ref, digest string) { e.decide(ref, e.m.nextChange(digest)) }
+
+func (m *Machine) nextChange(digest string) *catalogv1.Decision {
+	return &catalogv1.Decision{Digest: digest, Epoch: m.position.Epoch, Revision: m.position.Revision + 1}
+}
+
+func (m *Machine) datesImages() bool { return m.level >= recovery.Level && len(m.ancestors) > 0 }
+
+// noteRollbacks notes the images that this edit rolls back. Their records change even if no layer named a group, since a
+// wave may have passed after the backup.
+func (e *edit) noteRollbacks() (withdrawn map[Ref][]string) {
+	if !e.m.datesImages() {
+		return nil
+	}
+	withdrawn = map[Ref][]string{}
+	for id, r := range e.rollouts {
+		if r.GetUndone() == nil || e.m.rollout(id).GetUndone() != nil {
+			continue
+		}
+		for _, it := range r.Items {
+			if ref := itemRef(it); !it.Shared && e.record(ref) != nil {
+				withdrawn[ref] = sortedOnce(append(withdrawn[ref], it.Target.GetDigest()))
+				e.touched[ref] = true
+			}
+		}
+	}
+	return withdrawn
+}
+
+// dateImages sets the decisions and the withdrawn images of the record that follows held.
+func (e *edit) dateImages(held, rec *catalogv1.Record, rolledBack []string) {
+	if !e.m.datesImages() {
+		return
+	}
+	history := recovery.History{Epoch: e.m.position.Epoch, Ancestors: e.m.ancestors}
+	var decisions, withdrawn []*catalogv1.Decision
+	for _, digest := range shownDigests(rec) {
+		d := e.decided[RefOf(rec)]
+		if d == nil || d.Digest != digest {
+			// Nobody has chosen it now. If held lacks it, it is a staged push, or the end of an expired tag.
+			d = &catalogv1.Decision{Digest: digest}
+			if held != nil && slices.Contains(shownDigests(held), digest) {
+				d = history.Decided(held, digest)
+			} else if digest != "" {
+				continue
+			}
+		}
+		if d.Epoch != history.Epoch {
+			decisions = append(decisions, d)
+		}
+	}
+	for _, digest := range rolledBack {
+		withdrawn = append(withdrawn, e.m.nextChange(digest))
+	}
+	withdrawn = append(withdrawn, held.GetLifecycle().GetWithdrawn()...)
+	if len(decisions) == 0 { // every site moves its tag
+		withdrawn = nil
+	}
+	if len(decisions) > 0 || rec.Lifecycle != nil {
+		rec.Lifecycle = proto.CloneOf(cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{}))
+		rec.Lifecycle.Decisions, rec.Lifecycle.Withdrawn = decisions, withdrawn[:min(len(withdrawn), maxHistory)]
+	}
+}
+
+// shownDigests returns what the base and the layers of a record show, sorted. An empty digest stands for a missing tag.
+func shownDigests(rec *catalogv1.Record) []string {
+	all := []string{TagDigest(rec)}
+	for _, l := range rec.GetReleases() {
+		all = append(all, l.Target.GetDigest())
+	}
+	return sortedOnce(all)
+}

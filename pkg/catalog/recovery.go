@@ -1,0 +1,108 @@
+package catalog
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// internal/rules/recovery has the model of a recovery.
+
+// maxRecovery bounds a Recovery, in bytes.
+const maxRecovery = 256 << 10
+
+// Recovery returns what the group stores about a restore of headquarters, or nil.
+func (s *Snapshot) Recovery() *catalogv1.Recovery { return s.recovery }
+
+func (m *Machine) setRecovery(set *catalogv1.SetRecovery) *Refusal {
+	switch size := proto.Size(set.GetRecovery()); {
+	case m.level < recovery.Level:
+		return refuse(ErrUnknown, "a member of this group is too old to store a recovery: upgrade its agent")
+	case !proto.Equal(set.GetExpect(), m.recovery):
+		return refuse(ErrConflict, "the state of the restore has changed since it was read")
+	case size > maxRecovery:
+		return refuse(ErrInvalid, "a recovery of %d bytes, at most %d are kept", size, maxRecovery)
+	}
+	m.recovery = proto.CloneOf(set.GetRecovery())
+	return nil
+}
+
+// checkPublishes refuses a change of records at a headquarters that does not serve its groups.
+func (s *state) checkPublishes() *Refusal {
+	switch {
+	case recovery.IsReplaced(s.recovery):
+		return refuse(ErrNotHeadquarters, "the headquarters at %s has replaced this one: push there", s.recovery.Successor)
+	case recovery.IsPending(s.recovery):
+		return refuse(ErrNoEpoch, "the restore of headquarters is not finished: run 'fanoutctl restore --finish'")
+	}
+	return nil
+}
+
+// checkPolicyKnown refuses a push that a lost policy might have staged.
+func (s *state) checkPolicyKnown(repository string) *Refusal {
+	if s.policyFor(repository) != nil || !MatchPatterns(s.recovery.GetHeld(), nil, repository) {
+		return nil
+	}
+	return refuse(ErrHeld, "%s may have lost its policy in the restore of headquarters: apply that policy, or run "+
+		"'fanoutctl restore --finish --without-policies'", repository)
+}
+
+// takeBack replaces a restored record by a later one that the groups have returned.
+func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
+	if !m.founded || !recovery.IsPending(m.recovery) {
+		return nil, refuse(ErrStale, "no restore is being finished")
+	}
+	if t.GetRecord() == nil || t.GetDecided() == nil {
+		return nil, refuse(ErrInvalid, "a record to take back is incomplete")
+	}
+	if err := validateRecord(t.Record); err != nil {
+		return nil, err
+	}
+	rec, ref := proto.CloneOf(t.Record), RefOf(t.Record)
+	rec.Origin, rec.Signature = "", nil // no registry here may take it for its own push
+	for _, image := range Content(rec) {
+		if err := m.checkNotPurged(ref, image.Descriptor.GetDigest()); err != nil {
+			return nil, err
+		}
+	}
+	e := m.edit(rec.PublishedBy)
+	if restored := e.record(ref); restored != nil && t.KeepRollouts {
+		rec = withRolloutsOf(restored, rec)
+	} else {
+		e.abortRollouts(restored)
+		e.settleAll(restored)
+	}
+	if err := validateRecord(rec); err != nil {
+		return nil, err
+	}
+	e.records[ref], e.touched[ref], e.lost = rec, true, t.Record.History
+	e.decide(ref, proto.CloneOf(t.Decided))
+	return e.commit(ref), nil
+}
+
+// withRolloutsOf returns a restored record with the staged push and the referrers of a later one.
+func withRolloutsOf(restored, later *catalogv1.Record) *catalogv1.Record {
+	restored.Releases = slices.DeleteFunc(restored.Releases, func(l *layer) bool { return l.Rollout == "" })
+	for _, l := range restored.Releases {
+		if !later.Deleted && sameTarget(l.Target, later.Target) {
+			l.Referrers = unite(l.Referrers, later.Referrers)
+		}
+	}
+	restored.Releases = append(restored.Releases, later.Releases...)
+	restored.Origin, restored.PushedAt = "", later.PushedAt
+	return restored
+}
+
+// abortRollouts ends the rollouts of a record that is out of date.
+func (e *edit) abortRollouts(rec *catalogv1.Record) {
+	for _, l := range rec.GetReleases() {
+		if r := e.readRollout(l.Rollout); r != nil && !Ended(r) {
+			r = e.revise(r.Id)
+			e.end(r, RolloutAborted, "headquarters was restored, and the groups had a later record of "+RefOf(rec).String())
+			e.stepWithReason(r, catalogv1.RolloutStep_KIND_ABORTED, r.Phase, r.Reason)
+		}
+	}
+}

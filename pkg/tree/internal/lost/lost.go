@@ -1,0 +1,219 @@
+// Package lost collects the records that a restored headquarters has lost, and decides which of them it takes back.
+// internal/rules/recovery has the model.
+package lost
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// Records has the newest verified record of each ref. Only headquarters can have signed them, so they need no more memory
+// than its catalog did.
+type Records map[catalog.Ref]*newest
+
+type newest struct {
+	record *catalogv1.Record
+	// byChild has the forms of a record with rollouts. Each names only the groups within one child.
+	byChild map[string]*catalogv1.Record
+}
+
+// ChangeOf returns the change that made a signed record.
+func ChangeOf(rec *catalogv1.Record) *catalogv1.Decision {
+	return &catalogv1.Decision{Epoch: rec.GetSignature().GetEpoch(), Revision: rec.GetRevision()}
+}
+
+// Add adds a record that a child has returned, and that was verified for all groups within that child.
+func (r Records) Add(history recovery.History, child string, rec *catalogv1.Record) {
+	if !history.IsLost(ChangeOf(rec)) {
+		return
+	}
+	ref := catalog.RefOf(rec)
+	known := r[ref]
+	if known == nil || history.Compare(ChangeOf(known.record), ChangeOf(rec)) < 0 {
+		known = &newest{record: rec}
+		r[ref] = known
+	}
+	if topRollout(rec) == nil || history.Compare(ChangeOf(known.record), ChangeOf(rec)) > 0 {
+		return
+	}
+	if known.byChild == nil {
+		known.byChild = map[string]*catalogv1.Record{}
+	}
+	known.byChild[child] = rec
+}
+
+// Decide returns the changes that take records back, oldest first, and the refs for which a person must choose an image.
+// groups are those below headquarters whose tags count.
+func (r Records) Decide(
+	snap *catalog.Snapshot, headquarters string, groups []*catalogv1.Group,
+) (taken []*catalogv1.TakeBack, undecided []*treev1.NewerRef) {
+	history := recovery.HistoryOf(snap)
+	for _, ref := range slices.SortedFunc(maps.Keys(r), catalog.Ref.Compare) {
+		n := r[ref]
+		restored, _ := snap.Get(ref)
+		if isSettled(history, restored, n.record) {
+			continue
+		}
+		shown, complete := n.shown(restored, groups)
+		if len(shown) > 1 || !complete {
+			if differs(restored, shown) {
+				undecided = append(undecided, &treev1.NewerRef{Ref: ref.String(), Images: shown})
+			}
+			continue
+		}
+		digest := shown[0].GetDigest()
+		decided := ChangeOf(n.record)
+		decided.Digest = digest
+		decided.Revision-- // an unknown group may have got another image from this very record, and then keeps that
+		if earlier := recovery.Find(n.record.GetLifecycle().GetDecisions(), digest); earlier != nil &&
+			history.Compare(earlier, decided) < 0 {
+			decided = earlier // the record comes from another restore
+		}
+		rollout := topRollout(restored).GetRollout()
+		sameRollout := snap.Rollout(rollout) != nil && rollout == topRollout(n.record).GetRollout()
+		taken = append(taken, &catalogv1.TakeBack{
+			Record: flatten(n.record, digest, headquarters), Decided: decided,
+			KeepRollouts: sameRollout && !differs(restored, shown),
+		})
+	}
+	slices.SortStableFunc(taken, func(x, y *catalogv1.TakeBack) int { return cmp.Compare(x.Record.Revision, y.Record.Revision) })
+	return taken, undecided
+}
+
+// isSettled reports whether headquarters has repeated the purge in a returned record, or has a later decision.
+func isSettled(history recovery.History, restored, returned *catalogv1.Record) bool {
+	if restored == nil {
+		return false
+	}
+	if catalog.IsPurge(restored) && catalog.Tombstone(returned) {
+		return true
+	}
+	digest := catalog.TagDigest(restored)
+	if l := topRollout(restored); l != nil {
+		digest = l.GetTarget().GetDigest()
+	}
+	return history.Compare(history.Decided(restored, digest), ChangeOf(returned)) > 0
+}
+
+// shown returns the images that the record gives to the groups. complete is false if that is not known for some group.
+func (n *newest) shown(restored *catalogv1.Record, groups []*catalogv1.Group) (images []*treev1.ShownImage, complete bool) {
+	if topRollout(n.record) == nil {
+		return []*treev1.ShownImage{{Digest: catalog.TagDigest(n.record)}}, true
+	}
+	byDigest, complete := map[string][]string{}, true
+	for _, g := range groups {
+		if !catalog.MatchScope(g.GetDemand(), n.record.GetRepository()) {
+			continue
+		}
+		digest, known := n.shownBy(restored, g.GetPath())
+		if known {
+			byDigest[digest] = append(byDigest[digest], g.GetPath())
+		}
+		complete = complete && known
+	}
+	for _, digest := range slices.Sorted(maps.Keys(byDigest)) {
+		images = append(images, &treev1.ShownImage{Digest: digest, Groups: byDigest[digest]})
+	}
+	return images, complete && len(images) > 0
+}
+
+// shownBy returns the image of one group. Without an answer for it, that is known only if the record's last rollout had
+// reached the group before the backup, and is not going back.
+func (n *newest) shownBy(restored *catalogv1.Record, group string) (digest string, known bool) {
+	for child := group; child != ""; child = grouppath.Parent(child) {
+		if rec := n.byChild[child]; rec != nil {
+			return catalog.ShownBy(rec, group), true
+		}
+	}
+	top := topRollout(n.record)
+	hadReached := slices.ContainsFunc(restored.GetReleases(), func(l *catalogv1.Release) bool {
+		return l.GetRollout() == top.GetRollout() && slices.Contains(l.GetGroups(), group)
+	})
+	return top.GetTarget().GetDigest(), hadReached && len(top.GetGroups()) > 0
+}
+
+// differs reports whether a restored record gives some group another image than it shows.
+func differs(restored *catalogv1.Record, shown []*treev1.ShownImage) bool {
+	for _, image := range shown {
+		for _, group := range image.GetGroups() {
+			if catalog.ShownBy(restored, group) != image.GetDigest() {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// topRollout returns the release of the last rollout in a record, or nil.
+func topRollout(rec *catalogv1.Record) *catalogv1.Release {
+	for _, l := range slices.Backward(rec.GetReleases()) {
+		if l.GetRollout() != "" {
+			return l
+		}
+	}
+	return nil
+}
+
+// flatten returns a record whose base is the image with a digest. Of its releases, only a later staged push stays.
+func flatten(rec *catalogv1.Record, digest, headquarters string) *catalogv1.Record {
+	out := proto.CloneOf(rec)
+	out.Releases, out.Signature, out.Deleted = nil, nil, digest == ""
+	for _, image := range catalog.Content(rec) {
+		if image.Descriptor.GetDigest() == digest {
+			out.Target, out.Referrers = image.Descriptor, image.Referrers
+		}
+	}
+	if out.Lifecycle != nil && topRollout(rec) != nil && digest != "" {
+		out.Lifecycle.PromotedForAllAt, out.Lifecycle.ExpiredAt = out.Lifecycle.PromotedAt, nil
+	}
+	for i, l := range rec.GetReleases() {
+		// A rollout that has brought the image to all groups has also replaced the earlier pushes at headquarters.
+		replaced := slices.ContainsFunc(rec.GetReleases()[i:], func(l *catalogv1.Release) bool {
+			return l.GetTarget().GetDigest() == digest
+		})
+		if l.GetRollout() == "" && !replaced {
+			out.Releases = []*catalogv1.Release{{Target: l.Target, Referrers: l.Referrers, Groups: []string{headquarters}}}
+		}
+	}
+	return out
+}
+
+// Adopted returns a record from the catalog of a group below, as headquarters stores it. Headquarters shows what that group
+// has released. The releases lack the other groups, so their sites must keep what they have.
+func Adopted(rec *catalogv1.Record, headquarters string) *catalogv1.Record {
+	if len(rec.GetReleases()) == 0 {
+		return rec
+	}
+	rec = proto.CloneOf(rec)
+	decisions := []*catalogv1.Decision{{Digest: catalog.TagDigest(rec)}}
+	for _, l := range rec.Releases {
+		if l.Rollout == "" || len(l.Groups) > 0 {
+			l.Groups = slices.Compact(slices.Sorted(slices.Values(append(l.Groups, headquarters))))
+		}
+		if recovery.Find(decisions, l.Target.GetDigest()) == nil {
+			decisions = append(decisions, &catalogv1.Decision{Digest: l.Target.GetDigest()})
+		}
+	}
+	if topRollout(rec) != nil {
+		rec.Lifecycle = cmp.Or(rec.Lifecycle, &catalogv1.Lifecycle{})
+		rec.Lifecycle.Decisions = decisions
+	}
+	return rec
+}
+
+// HasRollouts reports whether the releases of a record name groups below headquarters, or may do so.
+func HasRollouts(rec *catalogv1.Record) bool { return topRollout(rec) != nil }
+
+// SuggestsPolicy reports whether a record was staged or promoted, so that its repository may have had a policy.
+func SuggestsPolicy(rec *catalogv1.Record) bool {
+	return len(rec.GetReleases()) > 0 || rec.GetLifecycle().GetPromotedAt() != nil
+}

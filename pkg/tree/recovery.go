@@ -1,0 +1,376 @@
+package tree
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/identity"
+	"github.com/fanout-io/fanout/pkg/tree/internal/lost"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// This file is the root's side of a recovery at headquarters. internal/rules/recovery has the model.
+
+const (
+	// maxReportedRefs bounds each list of refs in a report.
+	maxReportedRefs = 200
+	// maxHeld is the number of held repositories above which all are held.
+	maxHeld = 900
+	// maxSuccession bounds the number that a child reports, so that it can't make the next one overflow.
+	maxSuccession = 1 << 20
+	// takeBackBatch is the number of records in one entry of the log.
+	takeBackBatch = 100
+)
+
+// answers is what the children have told a root about one restored epoch.
+type answers struct {
+	epoch string
+
+	mu         sync.Mutex
+	records    lost.Records
+	byGroup    map[string]*treev1.RecoveryAnswer
+	unverified uint32
+	report     *treev1.RecoveryReport // set when this root has finished the restore
+}
+
+// answersFor returns the answers for the epoch of a catalog. Those for an earlier one are dropped.
+func (l *leadership) answersFor(snap *catalog.Snapshot) *answers {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if epoch := snap.Position().GetEpoch(); l.answers == nil || l.answers.epoch != epoch {
+		l.answers = &answers{epoch: epoch, records: lost.Records{}, byGroup: map[string]*treev1.RecoveryAnswer{}}
+	}
+	return l.answers
+}
+
+// collect stores the verified records of a child, and its answer if it has sent all.
+func (a *answers) collect(snap *catalog.Snapshot, req *treev1.RemindRequest, verified []*catalogv1.Record) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, rec := range verified {
+		a.records.Add(recovery.HistoryOf(snap), req.GetGroup(), rec)
+	}
+	a.unverified += uint32(len(req.GetRecords()) - len(verified))
+	if req.GetAnswer() != nil {
+		a.byGroup[req.GetGroup()] = req.GetAnswer()
+	}
+}
+
+// missing returns the groups directly below headquarters that have not answered.
+func (a *answers) missing(groups []*catalogv1.Group, headquarters string) (paths []string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, g := range groups {
+		if grouppath.Parent(g.GetPath()) == headquarters && a.byGroup[g.GetPath()] == nil {
+			paths = append(paths, g.GetPath())
+		}
+	}
+	return paths
+}
+
+// expectedGroups returns the groups below, without those that are away and whose sites are all revoked. A revoked site may
+// have joined again.
+func (n *Node) expectedGroups(snap *catalog.Snapshot) (groups []*catalogv1.Group) {
+	revoked := map[string]bool{}
+	for _, r := range snap.Access().GetRevocations() {
+		revoked[r.GetId()] = true
+	}
+	health := n.Health()
+	for g := range snap.Groups() {
+		mayConnect := func(s *catalogv1.GroupSite) bool {
+			return !revoked[identity.ID{Group: g.GetPath(), Site: s.GetSite()}.String()]
+		}
+		isRevoked := len(g.GetSites()) > 0 && !slices.ContainsFunc(g.GetSites(), mayConnect)
+		if !isRevoked || !health.Group(g.GetPath()).GetLost() {
+			groups = append(groups, g)
+		}
+	}
+	return groups
+}
+
+// plan returns what the end of the restore would do, and the changes that come before it.
+func (a *answers) plan(
+	snap *catalog.Snapshot, groups []*catalogv1.Group, headquarters string,
+) (*treev1.RecoveryReport, []*catalogv1.Change) {
+	report := &treev1.RecoveryReport{Missing: a.missing(groups, headquarters), Succession: snap.Recovery().GetSuccession() + 1}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	report.Answered, report.Unverified = slices.Sorted(maps.Keys(a.byGroup)), a.unverified
+	for _, group := range report.Answered {
+		answer := a.byGroup[group]
+		if rival := answer.GetRival(); rival != "" && !slices.Contains(report.Rivals, rival) {
+			report.Rivals = append(report.Rivals, rival)
+		}
+		report.Succession = max(report.Succession, min(answer.GetSuccession(), maxSuccession)+1)
+	}
+	taken, undecided := a.records.Decide(snap, headquarters, groups)
+	report.TakenTotal, report.UndecidedTotal = uint32(len(taken)), uint32(len(undecided))
+	report.Undecided = undecided[:min(len(undecided), maxReportedRefs)]
+	for _, t := range slices.Backward(taken[max(0, len(taken)-maxReportedRefs):]) {
+		report.Taken = append(report.Taken, describeTaken(t.GetRecord()))
+	}
+	var changes []*catalogv1.Change
+	for _, t := range taken {
+		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_TakeBack{TakeBack: t}})
+	}
+	freeze := a.commonFreeze()
+	if freeze.GetGroup() == headquarters && freeze.GetUntil().AsTime().After(snap.Freeze().GetUntil().AsTime()) {
+		report.Settings = append(report.Settings, "the freeze of "+headquarters)
+		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_SetFreeze{SetFreeze: &catalogv1.SetFreeze{Freeze: freeze}}})
+	}
+	return report, changes
+}
+
+func describeTaken(rec *catalogv1.Record) *treev1.NewerRef {
+	out := &treev1.NewerRef{Ref: catalog.RefOf(rec).String()}
+	if !rec.GetDeleted() || catalog.Tombstone(rec) {
+		out.Images = append(out.Images, &treev1.ShownImage{Digest: catalog.TagDigest(rec)})
+	}
+	for _, staged := range rec.GetReleases() {
+		out.Images = append(out.Images, &treev1.ShownImage{Digest: staged.GetTarget().GetDigest(), Groups: staged.GetGroups()})
+	}
+	return out
+}
+
+// commonFreeze returns the freeze of headquarters if all answers agree on it, since it is not signed. a.mu is held.
+func (a *answers) commonFreeze() (freeze *catalogv1.Freeze) {
+	for _, answer := range a.byGroup {
+		freeze = cmp.Or(freeze, answer.GetFreeze())
+		if answer.GetFreeze() == nil || !proto.Equal(freeze, answer.GetFreeze()) {
+			return nil
+		}
+	}
+	return freeze
+}
+
+// FinishRestore reports what the groups know beyond the backup of this headquarters. Unless the order is a dry run, it
+// takes that back, and lets the groups follow. It may be repeated after any error, and after its success.
+//
+// After ErrNotRoot nothing was done. ErrRefused gives the reason why the restore can't be finished.
+func (n *Node) FinishRestore(ctx context.Context, actor string, order *treev1.RecoveryOrder) (*treev1.RecoveryReport, error) {
+	l := n.leadership.Load()
+	if l == nil {
+		return nil, ErrNotRoot
+	}
+	if err := l.restoring.Lock(ctx); err != nil {
+		return nil, err
+	}
+	defer l.restoring.Unlock()
+	snap := n.Catalog()
+	state := snap.Recovery()
+	switch {
+	case state == nil || !n.cfg.headquarters() || recovery.IsReplaced(state):
+		return nil, refused("no catalog was restored at %s; run 'fanoutctl restore FILE' on the new machine first", n.cfg.Site)
+	case state.GetPhase() == catalogv1.Recovery_PHASE_LOADING:
+		return nil, refused("the restore was interrupted; run 'fanoutctl catalog restore FILE' again")
+	}
+	report, err := l.finishRestore(ctx, actor, snap, order)
+	if err != nil {
+		return nil, err
+	}
+	if !order.GetDryRun() {
+		if err := l.amendRecovery(ctx, actor, order); err != nil {
+			return nil, err
+		}
+	}
+	l.describeObstacles(report)
+	return report, nil
+}
+
+func (l *leadership) finishRestore(
+	ctx context.Context, actor string, snap *catalog.Snapshot, order *treev1.RecoveryOrder,
+) (*treev1.RecoveryReport, error) {
+	a := l.answersFor(snap)
+	if !recovery.IsPending(snap.Recovery()) {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		return proto.CloneOf(cmp.Or(a.report, &treev1.RecoveryReport{Finished: true})), nil
+	}
+	former := l.n.findLeader(ctx, snap.Recovery().GetFormerAddresses(), func(id *treev1.IdentifyResponse) bool {
+		return id.Epoch == nil || ancestorOf(snap.Ancestors(), id.GetEpoch()) != nil
+	})
+	snap = l.n.Catalog() // more purges and groups may have arrived
+	report, changes := a.plan(snap, l.n.expectedGroups(snap), l.n.cfg.Group)
+	report.Former = former
+	if order.GetDryRun() {
+		return report, nil
+	}
+	if err := checkFinish(report, order); err != nil {
+		return nil, err
+	}
+	for batch := range slices.Chunk(changes, takeBackBatch) {
+		results, err := l.propose(ctx, actor, batch)
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range results {
+			if r.Err != nil { // the sites keep their tags, and report them
+				l.n.log.Warn("a change since the backup is not taken back", "error", r.Err)
+			}
+		}
+	}
+	if err := l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
+		r.Phase, r.FormerAddresses = catalogv1.Recovery_PHASE_UNSPECIFIED, nil
+		r.Succession, r.Replaces = report.GetSuccession(), report.GetRivals()
+	}); err != nil {
+		return nil, err
+	}
+	report.Finished = true
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.records, a.report = lost.Records{}, proto.CloneOf(report)
+	return report, nil
+}
+
+// checkFinish returns why a restore can't be finished by an order.
+func checkFinish(report *treev1.RecoveryReport, order *treev1.RecoveryOrder) error {
+	if report.GetFormer() != "" {
+		return refused("the old headquarters still answers at %s; if this is no drill, stop its agents first", report.GetFormer())
+	}
+	for _, rival := range report.GetRivals() {
+		if !slices.Contains(order.GetReplace(), rival) {
+			return refused("some groups follow another restored headquarters; to replace that one, stop it and run "+
+				"'fanoutctl restore --finish --replace %s'", rival)
+		}
+	}
+	if len(report.GetMissing()) > 0 && !order.GetSkipOffline() {
+		return refused("there is no answer yet from %s; wait, or add --skip-offline", phrase.List(report.GetMissing(), maxNamedLosses))
+	}
+	return nil
+}
+
+// amendRecovery stores the decisions that a person can also make after the end of a restore.
+func (l *leadership) amendRecovery(ctx context.Context, actor string, order *treev1.RecoveryOrder) error {
+	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
+		if order.GetWithoutPolicies() {
+			r.Held, r.WithoutPolicies = nil, true
+		}
+		for _, rival := range order.GetReplace() {
+			if !slices.Contains(r.Replaces, rival) {
+				r.Replaces = append(r.Replaces, rival)
+				r.Succession++
+			}
+		}
+	})
+}
+
+// describeObstacles adds to a report what needs a person even after the end of the restore.
+func (l *leadership) describeObstacles(report *treev1.RecoveryReport) {
+	snap := l.n.Catalog()
+	report.Succession = max(report.GetSuccession(), snap.Recovery().GetSuccession())
+	report.Held = slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), func(repo string) bool { return hasPolicy(snap, repo) })
+	signs := l.n.trust.signingKey(snap) != nil
+	for _, g := range l.n.Health().Groups {
+		switch {
+		case g.GetGroup() == l.n.cfg.Group || g.GetPosition().GetEpoch() == "" || !snap.Foreign(g.GetPosition()):
+		case g.FollowsSuccessors == nil:
+			report.TooOld = append(report.TooOld, g.GetGroup())
+		case !g.GetFollowsSuccessors() || !signs:
+			report.Unsigned = append(report.Unsigned, g.GetGroup())
+		}
+	}
+}
+
+func hasPolicy(snap *catalog.Snapshot, repository string) bool {
+	return slices.ContainsFunc(snap.Policies(), func(p *catalogv1.Policy) bool {
+		return catalog.MatchPatterns(p.GetRepositories(), nil, repository)
+	})
+}
+
+// hold notes that the repository of a record from below may have lost a policy. The record needs no signature, since the
+// worst result is that pushes wait for a person.
+func hold(r *catalogv1.Recovery, snap *catalog.Snapshot, rec *catalogv1.Record) {
+	repo := rec.GetRepository()
+	if r.GetWithoutPolicies() || !lost.SuggestsPolicy(rec) || hasPolicy(snap, repo) || catalog.MatchPatterns(r.Held, nil, repo) {
+		return
+	}
+	r.Held = append(r.Held, repo)
+	if len(r.Held) > maxHeld {
+		r.Held = []string{"**"}
+	}
+}
+
+// changeRecovery commits a change of the group's Recovery. It may call change several times.
+func (l *leadership) changeRecovery(ctx context.Context, actor string, change func(*catalogv1.Recovery)) error {
+	for {
+		stored := l.n.Catalog().Recovery()
+		before := cmp.Or(stored, &catalogv1.Recovery{})
+		next := proto.CloneOf(before)
+		change(next)
+		if proto.Equal(before, next) {
+			return nil
+		}
+		results, err := l.propose(ctx, actor, []*catalogv1.Change{{Kind: &catalogv1.Change_SetRecovery{
+			SetRecovery: &catalogv1.SetRecovery{Expect: stored, Recovery: next}}}})
+		if err != nil {
+			return err
+		}
+		if !errors.Is(results[0].Err, catalog.ErrConflict) {
+			return results[0].Err
+		}
+	}
+}
+
+// finishWhenAnswered finishes a restore that waits for no person, when all groups have answered or have had the time to.
+// It returns nil at once if there is no such restore.
+func (l *leadership) finishWhenAnswered(ctx context.Context) error {
+	n := l.n
+	began := time.Now()
+	for ready := false; ; {
+		snap := n.Catalog()
+		if snap.Recovery().GetPhase() != catalogv1.Recovery_PHASE_FINISHING {
+			return nil
+		}
+		if ready {
+			break
+		}
+		// An adopted catalog does not know the other provinces, so they need the time to attach.
+		ancestors, waited := snap.Ancestors(), time.Since(began)
+		knowsAll := !ancestors[len(ancestors)-1].GetAdopted() || waited > n.cfg.Timeouts.Grace
+		answered := len(l.answersFor(snap).missing(n.expectedGroups(snap), n.cfg.Group)) == 0
+		ready = knowsAll && answered || waited > 3*n.cfg.Timeouts.Grace
+		if !pause(ctx, n.cfg.Timeouts.Stream) { // also lets the last child report the groups below it
+			return context.Cause(ctx)
+		}
+	}
+	_, err := n.FinishRestore(ctx, actor, &treev1.RecoveryOrder{SkipOffline: true})
+	if !errors.Is(err, ErrRefused) {
+		return err
+	}
+	// This may be a drill, which must not finish by itself when production has a short outage.
+	n.log.Warn("the restore waits for 'fanoutctl restore --finish'", "error", err)
+	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
+		if r.Phase == catalogv1.Recovery_PHASE_FINISHING {
+			r.Phase = catalogv1.Recovery_PHASE_WAITING
+		}
+	})
+}
+
+// finishRestores calls finishWhenAnswered for each restore of this term, and for one that an earlier root has begun.
+func (l *leadership) finishRestores() {
+	changed, stop := l.n.fsm.changed.Watch()
+	defer stop()
+	for l.ctx.Err() == nil {
+		if err := l.finishWhenAnswered(l.ctx); err != nil {
+			l.n.log.Warn("finishing the restore", "error", err)
+			pause(l.ctx, l.n.cfg.Timeouts.Backoff)
+			continue
+		}
+		select {
+		case <-l.ctx.Done():
+		case <-changed:
+		}
+	}
+}
