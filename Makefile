@@ -126,9 +126,9 @@ sim: ## real agents in virtual time, with a workload and faults drawn from SEED=
 	$(FAST) $(GO) run ./internal/testing/sim/seeds $(SEED) $(RUNS) -sim.duration=$(DURATION) $(SIMFLAGS)
 
 CITIES ?= 10
-SCENARIOS ?= steady burst release backlog failover rest outage people apply
+SCENARIOS ?= steady burst release backlog failover rest outage recovery people apply
 .PHONY: sim-scale
-sim-scale: ## measure 30 provinces with CITIES=10 each in virtual time, in SCENARIOS="steady burst release backlog failover rest outage people apply"
+sim-scale: ## measure 30 provinces with CITIES=10 each in virtual time, in SCENARIOS="steady burst release backlog failover rest outage recovery people apply"
 	@for scenario in $(SCENARIOS); do \
 		$(GO) test -run "^TestScale$$/^$$scenario$$" -count 1 -timeout 0 -v -artifacts ./internal/testing/sim \
 			-sim.stall=30m -scale.cities=$(CITIES) $(SIMFLAGS) || exit 1; \

@@ -352,8 +352,8 @@ func (a *app) restoreCatalog(ctx context.Context, in io.Reader, name string, yes
 		if r.GetReport() != nil {
 			fmt.Fprint(a.stderr, a.textOf(restored.Of(r.GetReport()), a.err))
 			fmt.Fprintln(a.stderr, "Warning: policies, plans and budgets since the backup are lost. Apply them again.")
-		} else {
-			fmt.Fprintln(a.stderr, "Warning: headquarters has an older agent, so promotions, rollbacks and settings since the backup are lost.\n"+
+		} else if len(saved.Rollouts()) > 0 || saved.Access() != nil {
+			fmt.Fprintln(a.stderr, "Warning: headquarters has an older agent, so settings, promotions and rollbacks since the backup are lost.\n"+
 				"Repeat them before the groups accept the epoch.")
 		}
 		a.listStoppedRollouts(saved)

@@ -65,9 +65,7 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			a.noteCloned(k.Heartbeat.GetCloned())
 			a.noteHead(k.Heartbeat.GetHead())
 			keys = cmp.Or(k.Heartbeat.GetTrust(), keys)
-			if !w.GetForeignEpoch() {
-				a.l.n.trust.note(k.Heartbeat.GetTrust())
-			} else if err := a.followSuccessor(h.ctx, w, keys); err != nil {
+			if err := a.noteTrust(h.ctx, w, keys); err != nil {
 				return err
 			}
 			a.checkParentBehind(w, k.Heartbeat.GetPosition())
@@ -101,6 +99,15 @@ func (a *attachClient) receive(h *liveStream, stream attachClientStream, w *tree
 			return message.Errorf("%T after the welcome", k)
 		}
 	}
+}
+
+// noteTrust takes over the keys that the parent has sent last. Those of a foreign epoch can only prove a successor.
+func (a *attachClient) noteTrust(ctx context.Context, w *treev1.Welcome, keys *treev1.Trust) error {
+	if w.GetForeignEpoch() {
+		return a.followSuccessor(ctx, w, keys)
+	}
+	a.l.n.trust.note(keys)
+	return nil
 }
 
 // noteFreezes stores the freezes above this group if they changed. A parent knows its own freeze and those

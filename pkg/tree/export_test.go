@@ -69,13 +69,13 @@ func ImportOf(r *treev1.Records) *catalogv1.Change {
 	return &catalogv1.Change{Kind: &catalogv1.Change_Import{Import: importOf(r, nil, nil)}}
 }
 
-// BeginRestore proposes all parts of a restore except the last, like a root that dies halfway.
-func (n *Node) BeginRestore(ctx context.Context, saved *catalog.Snapshot) (parts int, err error) {
+// InterruptRestore proposes all parts of a restore except the last, like a root that dies halfway.
+func (n *Node) InterruptRestore(ctx context.Context, saved *catalog.Snapshot) (parts int, err error) {
 	records := func(yield func(*catalogv1.Record, error) bool) {
 		saved.Records()(func(rec *catalogv1.Record) bool { return yield(rec, nil) })
 	}
 	var changes []*catalogv1.Change
-	for c := range restoreParts(saved, records, nil, n.cfg.Group, randomID(), randomID()) {
+	for c := range restoreParts(saved, records, nil, n.cfg.Group, &catalogv1.RestoreCatalog{Id: randomID(), Epoch: randomID()}) {
 		changes = append(changes, c)
 	}
 	for _, c := range changes[:len(changes)-1] {

@@ -96,7 +96,7 @@ func testRestoreChildrenContinue(t *testing.T) {
 	gd[0].kill() // so that its state comes from the saved catalog
 
 	r := renew(t, hq)
-	parts, err := r.node.BeginRestore(t.Context(), saved)
+	parts, err := r.node.InterruptRestore(t.Context(), saved)
 	if err != nil || parts < 3 {
 		t.Fatalf("%d parts: %v", parts, err)
 	}

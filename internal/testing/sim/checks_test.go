@@ -31,7 +31,7 @@ func (t *site) checkMove(name, digest string) {
 		s.violated("least reach: %s has written %s, to which it does not subscribe", t.name, name)
 	case digest != "" && (img == nil || img.repo != repo):
 		s.violated("unchanged: %s shows %s as %s, which nobody has pushed", t.name, name, digest)
-	case registry.IsHoldTag(tag):
+	case registry.IsHoldTag(tag), f != nil && f.onlyAtHeadquarters:
 	case f == nil || !slices.Contains(f.values[t.group], digest):
 		s.violated("least reach: %s shows %s as %s, which was not published for it", t.name, name, short(digest))
 	case digest == "" && t.group.trims && !f.isPin():
@@ -98,7 +98,7 @@ func (s *sim) settled() func(f *ref, revision uint64) bool {
 
 // follows reports whether the site must show a ref's last value. s.mu is held.
 func (t *site) follows(f *ref) bool {
-	return t.group.demands(f.repo) && !(t.group.wavers && isSecret(f.repo)) && !t.excused(f)
+	return t.group.demands(f.repo) && !(t.group.wavers && isSecret(f.repo)) && !t.excused(f) && !f.onlyAtHeadquarters
 }
 
 // checkTree checks that a site is called synced only if it is, and that a group knows only its subtree.

@@ -33,7 +33,7 @@ func (s *sim) addFounder(g *group) {
 // configuredMembers returns the members that the site's file lists: those that were there when it joined.
 func (t *site) configuredMembers() []*site {
 	g := t.group
-	if g.founder == nil {
+	if g.founder == nil || g.rebuilt {
 		return g.sites
 	}
 	return append([]*site{g.founder}, g.sites[:slices.Index(g.sites, t)+1]...)

@@ -38,6 +38,8 @@ type ref struct {
 	changes int
 	// expired is set when headquarters' registries have deleted the tag, and forgotten when all sites know that.
 	expired, forgotten bool
+	// onlyAtHeadquarters is set if headquarters was lost while no other group got the tag. Only the backup knows it then.
+	onlyAtHeadquarters bool
 	// version is the place of the tag among those of its repository; 0 if the model does not know it.
 	version int
 	// live is set for a channel, such as "live", and for the last two promoted versions of a repository.

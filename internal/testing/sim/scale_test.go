@@ -48,7 +48,7 @@ func TestScale(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			repeat := fmt.Sprintf("make sim-scale SCENARIOS=%s CITIES=%d, with the same SIMFLAGS", name, *scaleCities)
 			simulate(t, 1, repeat, func(s *sim) {
-				if name == "outage" { // the limit for a link at rest includes TLS and signed records
+				if name == "outage" || name == "recovery" { // both need TLS and signed records
 					s.certificates = 90 * 24 * time.Hour
 				}
 				f(startLargeTree(s))
@@ -62,6 +62,7 @@ func TestScale(t *testing.T) {
 	run("failover", (*largeTree).failover)
 	run("rest", (*largeTree).rest)
 	run("outage", (*largeTree).outage)
+	run("recovery", (*largeTree).recovery)
 	run("people", (*largeTree).people)
 	run("apply", (*largeTree).apply)
 }

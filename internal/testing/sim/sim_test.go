@@ -87,6 +87,8 @@ func TestSim(t *testing.T) {
 		s.start()
 		s.loseFounders(growth)
 		s.watch()
+		recovery := rand.New(rand.NewPCG(seed, 6))
+		saved := s.backUpAfter(between(recovery, 0, *length))
 		s.play(schedule)
 		if r := rand.New(rand.NewPCG(seed, 3)); r.IntN(2) == 0 {
 			s.breakMinority(r)
@@ -94,6 +96,9 @@ func TestSim(t *testing.T) {
 		s.converge()
 		s.checkHoldsEnd() // first, since a city with subscribe.keep fetches older versions when it loses newer ones
 		s.checkQuietLinks()
+		if s.secured() {
+			s.loseHeadquarters(recovery, saved())
+		}
 		s.locked(func() { s.say("%d images; %d layers were rebuilt from deltas", len(s.images), s.rebuilt) })
 	})
 }
@@ -104,6 +109,9 @@ const unseeded = " -count 20 # the order of goroutines differs between runs; add
 // repeatSeed returns the command that repeats this run of TestSim.
 func repeatSeed() string {
 	flags := fmt.Sprint("-sim.patience=", *patience)
+	if *alwaysSecured {
+		flags += " -sim.secured"
+	}
 	if *verbose {
 		flags += " -sim.verbose"
 	}
@@ -155,6 +163,9 @@ func watchdog(t *testing.T, repeat string) *atomic.Bool {
 // drawTree makes headquarters, two provinces and two or three cities.
 func (s *sim) drawTree(r *rand.Rand) {
 	s.certificates = pick(r, 0, 0, 0, 4*time.Minute, 10*time.Minute)
+	if *alwaysSecured {
+		s.certificates = cmp.Or(s.certificates, 10*time.Minute)
+	}
 	s.holds, s.shrink = pick(r, 0, 0, time.Minute), pick(r, 1, 200, 1000)
 	spec := func(chanceOfThree int) groupSpec {
 		g := groupSpec{

@@ -63,6 +63,8 @@ type group struct {
 	founder  *site       // nil unless the group grows
 	uplink   *world.Link // Forward is the way down
 	traffic  traffic
+	// rebuilt is set when all its members have new machines, whose files list each other.
+	rebuilt bool
 	// givenKeep is the subscribe.keep that headquarters sets for it.
 	givenKeep int
 	// ownKeeps has each subscribe.keep with which a member has started.

@@ -74,6 +74,21 @@ var mutants = []mutant{
 		sim:       "TestDroppedRepository", simSays: "explained: the rollback",
 	},
 	{
+		guarantee: "a restore moves no tag back: let sites follow the backup",
+		file:      "pkg/reconcile/merge.go",
+		old:       "if in.BaseIsNewer {",
+		broken:    "if false {",
+		pkg:       "./pkg/agent", test: "TestRecovery_LateProvince",
+		says: "has moved app/web:latest back",
+	},
+	{
+		guarantee: "a restore moves no tag back: take no record back",
+		file:      "pkg/tree/internal/lost/lost.go",
+		old:       "if !history.IsLost(ChangeOf(rec)) {",
+		broken:    "if true {",
+		sim:       "TestLostHeadquarters", simSays: "monotonic",
+	},
+	{
 		guarantee: "a site knows what it did itself: forget the base",
 		file:      "pkg/agent/internal/site/refs/stored.go",
 		old:       "	if err := t.put(catalog.RefOf(wanted), st); err != nil {\n",

@@ -68,6 +68,10 @@ func TestCounted(t *testing.T) {
 // TestRevisionIn: while an accepted epoch replaces the old one, a record of the old epoch gets no revision
 // that would count in the new one.
 func TestRevisionIn(t *testing.T) {
+	revisionIn := func(snap *catalog.Snapshot, rec *catalogv1.Record) uint64 {
+		_, revision := changeOf(snap, rec)
+		return revision
+	}
 	m := catalog.New()
 	old := applied(t, m, importInto("e1", 2, "", false, "v1", "v2"))
 	v1, _ := old.Get(catalog.Ref{Repository: "app", Tag: "v1"})

@@ -1,0 +1,151 @@
+package sim
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+var alwaysSecured = flag.Bool("sim.secured", false, "secure the tree of each seed, so that each loses its headquarters")
+
+type backup []*adminv1.SaveCatalogResponse
+
+func (s *sim) backUp() (saved backup) {
+	s.until("the catalog is saved", func() (err error) {
+		saved, err = ask(s.hq(), all((*process).SaveCatalog), &adminv1.SaveCatalogRequest{})
+		return err
+	})
+	s.say("the catalog is saved")
+	return saved
+}
+
+// backUpAfter saves the catalog after a time, whatever is under way then. The result waits for that.
+func (s *sim) backUpAfter(d time.Duration) func() backup {
+	saved := make(chan backup, 1)
+	s.background.Go(func() {
+		defer close(saved)
+		s.sleep(d)
+		saved <- s.backUp()
+	})
+	return func() backup { return <-saved }
+}
+
+// loseHeadquarters destroys all machines and registries of headquarters while a city is cut off, and restores a backup. The
+// model stays as it is: no site may move back, and all must come to show what clients did last.
+func (s *sim) loseHeadquarters(r *rand.Rand, saved backup) {
+	defer s.disturb(s.hq())()
+	f, away := s.ref("app/web:latest"), pick(r, s.cities()...)
+	s.push(r, f, s.newImage(r, f, 1<<10))
+	s.converge()
+	for _, link := range away.traffic.links {
+		link.Cut()
+	}
+	s.push(r, f, s.newImage(r, f, 1<<10))
+	reachable := slices.DeleteFunc(slices.Clone(s.sites), func(t *site) bool { return t.group == away })
+	s.convergeAt(reachable)
+
+	s.destroyHeadquarters()
+	s.sleep(between(r, 0, time.Minute))
+	began := time.Now()
+	s.restore(saved)
+	s.convergeAt(reachable)
+	s.t.Logf("%d groups have recovered after %s", len(s.groups)-1, time.Since(began).Round(time.Second))
+	for _, link := range away.traffic.links {
+		link.Heal()
+	}
+	s.converge()
+	s.push(r, f, s.newImage(r, f, 1<<10))
+	s.converge()
+}
+
+func (s *sim) destroyHeadquarters() {
+	hq := s.hq()
+	s.locked(func() {
+		for _, f := range s.refs {
+			f.changing = true // it gets another revision
+			f.changes++
+			f.onlyAtHeadquarters = !slices.ContainsFunc(hq.children, func(g *group) bool { return g.demands(f.repo) })
+			for _, t := range withRegistry(hq.sites) {
+				t.loses(f)
+				t.wiped = time.Now()
+			}
+		}
+	})
+	for _, t := range hq.sites {
+		t.crash(true)
+		s.must(os.RemoveAll(t.dataDir()))
+	}
+	s.still(func() {
+		for _, t := range withRegistry(hq.sites) {
+			t.registry.Stop()
+			t.registry.wipe()
+		}
+	})
+	s.say("headquarters is destroyed")
+}
+
+// restore starts the machines of headquarters, and does what "fanoutctl catalog restore" does.
+func (s *sim) restore(saved backup) {
+	hq := s.hq()
+	s.locked(func() { hq.rebuilt = true })
+	for _, t := range hq.sites {
+		if t.registry != nil {
+			t.registry.Start()
+		}
+		t.boot()
+	}
+	s.sleep(10 * time.Second)
+	stream, err := s.root(hq).running().RestoreCatalog(s.ctx)
+	s.must(err)
+	for _, part := range saved {
+		s.must(stream.Send(&adminv1.RestoreCatalogRequest{Data: part.GetData()}))
+	}
+	resp, err := stream.CloseAndRecv()
+	s.must(err)
+	s.say("headquarters is restored: %v", resp)
+}
+
+// A bad release is live at the backup, and is rolled back afterwards. A person accepts the new epoch wherever that is asked for.
+func TestLostHeadquarters(t *testing.T) {
+	scenario(t, func(s *sim) {
+		s.certificates = 24 * time.Hour
+		province := s.addGroup(s.addGroup(nil, "hq", groupSpec{registries: 1}), "province", groupSpec{registries: 1})
+		s.addGroup(province, "city", groupSpec{registries: 1})
+		s.start()
+		r := rand.New(rand.NewPCG(1, 1))
+		var last promotion
+		for range 2 {
+			last = s.startRelease(r, []string{"web"}, province, &adminv1.StartRolloutRequest{Plan: fmt.Appendf(nil, plan, 1, "", province.path)})
+			last.approve()
+			s.awaitPhase(last.id, "succeeded")
+		}
+		saved := s.backUp()
+		last.rollBack()
+		s.converge()
+
+		defer s.disturb(s.hq())()
+		s.destroyHeadquarters()
+		s.restore(saved)
+		for _, g := range s.groups[1:] {
+			s.sleep(time.Minute)
+			_, err := ask(g, (*process).AcceptEpoch, &adminv1.AcceptEpochRequest{})
+			s.must(err)
+		}
+		s.converge()
+	})
+}
+
+// recovery loses headquarters after some pushes that its backup lacks.
+func (x *largeTree) recovery() {
+	r, f := rand.New(rand.NewPCG(1, 1)), x.ref("app/web:latest")
+	x.push(r, f, x.smallImage(f.repo, 1000, scaleLayer))
+	saved := x.backUp()
+	x.await(x.pushMany(3, time.Second, scaleLayer), x.below())
+	x.measure("the loss of headquarters", func() { x.loseHeadquarters(r, saved) })
+}
