@@ -157,7 +157,7 @@ func (c *Client) beginWrite(ctx context.Context, in call) (done func(), err erro
 	done, ok := c.mayWrite(in.repo)
 	if !ok {
 		return nil, &Error{Op: string(in.op), Repository: in.repo, Reference: in.ref, kind: ErrShadow,
-			Message: "the agent is in shadow mode, and does not change this"}
+			Message: "the agent is in shadow mode or waits for a restore, and does not change this"}
 	}
 	return done, nil
 }

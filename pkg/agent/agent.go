@@ -48,6 +48,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/boot"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
@@ -127,6 +128,7 @@ type Agent struct {
 	trust         tree.Trust                      // the keys for signed records
 	webhookSecret string                          // required in the header Authorization; empty: none is
 	initialAccess *catalogv1.Access               // see applyInitialAccess
+	boot          *boot.State
 	Store         naming.Store
 	Calls         *calls.Log
 	// RegistryOpenSince is since when everybody can push to the embedded registry; zero: a push needs a login.
@@ -154,6 +156,7 @@ type Agent struct {
 	report       wait.Notifier // set when the site has something new to report
 
 	// The parts that do the work: see parts.go.
+	loader           *boot.Loader
 	content          *source.Local
 	sites            *source.Sites
 	transfer         *transfer.Server
@@ -267,6 +270,7 @@ func (a *Agent) load(incarnation string) error {
 	if err := os.MkdirAll(cfg.DataDir, 0o750); err != nil {
 		return fmt.Errorf("making dataDir: %w", err)
 	}
+	a.boot = boot.Inspect(cfg)
 	a.space = &space.Disk{Config: cfg, Env: a.env, Logger: a.Logger, Short: wait.NewNotifier()}
 	a.Store.Store, err = store.Open(store.Config{Dir: filepath.Join(cfg.DataDir, "store"), Incarnation: incarnation,
 		SpoolBytes: int64(cfg.Limits.Spool), Room: a.space.DataRoom, LeastSpoolBytes: a.space.LeastSpool(),

@@ -39,7 +39,10 @@ import (
 // rolesFile in registry.data has the last known roles and revocations, for the time in which the agent does not know them.
 const rolesFile = "roles.json"
 
-var errNoAgent = errors.New("the agent of this registry is not running")
+var (
+	errNoAgent   = errors.New("the agent of this registry is not running")
+	errSuspended = errors.New("headquarters waits for its restore, or was replaced: run 'fanoutctl status' there")
+)
 
 // hostedRegistry connects the embedded registry with the agent that runs now. Without one it serves what it has, and
 // collects garbage only if the disk is too full for an agent to start.
@@ -107,10 +110,14 @@ func (e *hostedRegistry) connect(c *registry.EmbeddedConfig) {
 		return e.pulls.Pulls()
 	}
 	c.Keep = func(repo string) (map[string]bool, error) {
-		if a := e.agent(); a != nil {
-			return a.collection.Keep(repo)
+		a := e.agent()
+		if a == nil {
+			return nil, errNoAgent
 		}
-		return nil, errNoAgent
+		if a.member.Suspended() {
+			return nil, errSuspended
+		}
+		return a.collection.Keep(repo)
 	}
 	c.Forget = func(repo string, digests ...string) error {
 		if a := e.agent(); a != nil {
@@ -203,13 +210,15 @@ func (e *hostedRegistry) close() error {
 // rolesFor returns the table that decides about a user with a certificate. For a pull, the last known one is enough.
 func (e *hostedRegistry) rolesFor(cs tls.ConnectionState, push bool) (*catalogv1.Access, error) {
 	unknown := errNoAgent
-	if a := e.agent(); a != nil {
+	if a := e.agent(); a != nil && a.member.AccessInDoubt() {
+		unknown = errSuspended
+	} else if a != nil {
 		if unknown = a.member.CheckRoles(); unknown == nil {
 			return a.Node.Catalog().Access(), nil
 		}
 	}
 	table := e.lastRoles.Load()
-	if push || table == nil {
+	if push || table == nil || e.pulls.InDoubt() {
 		return nil, errors.New(wording.Of(unknown))
 	}
 	id, err := identity.ConnID(cs)

@@ -13,8 +13,8 @@ type loop = func(ctx context.Context)
 // loops returns what runs from the start.
 func (a *Agent) loops() []loop {
 	loops := []loop{
-		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.rollouts.Run, a.applyInitialAccess, a.watchFaults, a.space.Run,
-		a.recorder.Run,
+		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.loader.Run, a.watchFaults, a.space.Run,
+		a.recorder.Run, a.unlessSuspended(a.rollouts.Run, a.applyInitialAccess),
 	}
 	if a.env.Clock != nil {
 		checker := &timesync.Checker{
@@ -35,13 +35,18 @@ func (a *Agent) loops() []loop {
 		loops = append(loops, a.issuer.KeepCertificate)
 	}
 	if a.Registry != nil {
-		loops = append(loops, a.monitor.Run, a.sweeper.Run, a.sweeper.WatchRecent, a.history.KeepMarker, a.webhooks.Run,
-			a.auditor.ScrubForever, a.health.WatchAccount, a.projects.Run, a.projects.WatchExternalURL, a.compareForBalancer)
+		loops = append(loops, a.monitor.Run, a.sweeper.Run, a.health.WatchAccount, a.projects.Run, a.projects.WatchExternalURL,
+			a.compareForBalancer, a.unlessSuspended(a.sweeper.WatchRecent, a.history.KeepMarker, a.webhooks.Run, a.auditor.ScrubForever))
 	}
 	if r := a.embedded.readiness; r != nil && !r.alone {
 		loops = append(loops, a.awaitCatchUp)
 	}
 	return loops
+}
+
+// unlessSuspended combines loops that change the registry, the records or anything outside. They must be able to run again.
+func (a *Agent) unlessSuspended(loops ...loop) loop {
+	return func(ctx context.Context) { a.member.UnlessSuspended(ctx, loops...) }
 }
 
 // clockChanged reports a new judgment of the clock, and closes the connections whose certificates have ended by it.
@@ -57,25 +62,27 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	if !a.member.WaitForCatalog(ctx) {
 		return
 	}
-	loops := []loop{a.follower.FollowCatalog, a.expiry.Run, a.purger.Run, a.overview.KeepFormer}
+	loops := []loop{a.follower.FollowCatalog, a.overview.KeepFormer}
+	acting := []loop{a.expiry.Run, a.purger.Run}
 	if a.Config.Headquarters() {
-		loops = append(loops, a.pins.EndPins, a.projects.KeepTable)
+		acting = append(acting, a.pins.EndPins, a.projects.KeepTable)
 	}
 	if a.Registry != nil {
-		loops = append(loops, a.keeper.Work, a.deliverer.Dates.Run, a.missing.Run, a.history.CountExisting,
+		loops = append(loops, a.deliverer.Dates.Run) // only deliveries give it work
+		acting = append(acting, a.keeper.Work, a.missing.Run, a.history.CountExisting,
 			a.publisher.CheckAnnounced, a.pins.PinPushes, a.sharing.Run, a.harborGuard.Run)
 	}
 	if a.Registry != nil && !a.Config.Headquarters() {
 		loops = append(loops, a.leftovers.Run)
 	}
 	if auth := a.embedded.access.Auth; auth != nil && auth.Certificate != nil {
-		loops = append(loops, func(ctx context.Context) { a.embedded.keepRoles(ctx, a.member) })
+		acting = append(acting, func(ctx context.Context) { a.embedded.keepRoles(ctx, a.member) })
 	}
 	if a.embedded.pulls != nil {
 		loops = append(loops, a.keepPulls)
 	}
 	var running sync.WaitGroup
-	for _, run := range loops {
+	for _, run := range append(loops, a.unlessSuspended(acting...)) {
 		running.Go(func() { run(ctx) })
 	}
 	running.Wait()

@@ -22,6 +22,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/holds"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/leftovers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/boot"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/projects"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
@@ -57,6 +58,7 @@ func (a *Agent) build() error {
 		a.explainer.ConfigFile = file.String()
 	}
 	a.Events = telemetry.NewEvents(a.env, a.Config.Site, a.explainer.Summarize)
+	a.loader = &boot.Loader{State: a.boot, Env: a.env, Node: a.member, Events: a.Events, Logger: a.Logger}
 	if err := errors.Join(a.claimNames(), a.buildSources(neighbors), a.buildHistory()); err != nil {
 		return err
 	}
@@ -123,6 +125,7 @@ func (a *Agent) buildHistory() (err error) {
 	}
 	a.history, err = history.Open(history.Deps{
 		Config: a.Config, Env: a.env, Registry: a.registry, Store: a.Store, Desired: a.desired, Refs: a.refs, Watch: a.Node.Watch,
+		Suspended:   a.member.Suspended,
 		NoteMissing: a.explainer.NoteMissing, Lost: a.registryMayHaveChanged, Report: a.report, Events: a.Events, Logger: a.Logger,
 	})
 	a.overview = overview.New(overview.Deps{
@@ -258,7 +261,7 @@ func (a *Agent) buildReports() error {
 		Version: a.Version, Incarnation: a.Store.Incarnation(), OpenSince: a.RegistryOpenSince, Config: a.Config, Env: a.env,
 		Identity: a.Identity, Node: a.member, Fetcher: a.sites.Fetcher, Publisher: a.publisher, Desired: a.desired,
 		Refs: a.refs, Checks: a.Checks, Existing: &a.history.Existing, Explainer: a.explainer, Changed: a.report,
-		Sweeper: a.sweeper, Faults: a.faults, Issuer: a.issuer, Purger: a.purger, Throttle: a.throttle,
+		Boot: a.loader, Sweeper: a.sweeper, Faults: a.faults, Issuer: a.issuer, Purger: a.purger, Throttle: a.throttle,
 		Expiring: report.Expiring{Certificates: certificates, Harbor: a.webhooks.Harbor, NoteRobot: a.harborGuard.NoteOwnRobot},
 		Projects: a.projects.Last, Pull: a.pullState, CatchingUp: a.balancer.catchingUp, Leftovers: a.leftovers.Report,
 		Logger: a.Logger,

@@ -45,7 +45,7 @@ func (a *Agent) buildAdmin() (err error) {
 		Explainer: a.explainer, Faults: a.faults, Fetcher: a.sites.Fetcher, Spool: a.Store.Spool(), Disk: a.space,
 		Registry: a.registry, Checks: a.Checks, Sharing: a.sharing, Webhooks: a.webhooks, Publisher: a.publisher,
 		Missing: a.missing, Existing: &a.history.Existing, ImageSaving: a.deltas.ImageSaving, Pull: a.pullState,
-		Guard: a.harborGuard,
+		Guard: a.harborGuard, Boot: a.loader,
 	}
 	a.expiry = &expiry.Collector{
 		Config: a.Config, Node: a.member, Refs: a.refs, Registry: a.registry, Store: a.Store, Names: a.Names,
@@ -105,7 +105,7 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 			BugReportHandlers: &admin.BugReportHandlers{
 				Base: base, Sites: sites, ActiveConfig: a.activeConfig, Log: a.log, Metrics: a.Metrics, ProfileCPU: a.opts.ProfileCPU,
 			},
-			CatalogHandlers: &admin.CatalogHandlers{Base: base, Desired: a.desired, Leftovers: a.leftovers},
+			CatalogHandlers: &admin.CatalogHandlers{Base: base, Boot: a.loader, Desired: a.desired, Leftovers: a.leftovers},
 			EventHandlers:   &admin.EventHandlers{Base: base, Recorder: a.recorder},
 			GroupHandlers:   groups,
 			LinkHandlers:    &admin.LinkHandlers{Base: base, Commands: commands, Traffic: a.links},

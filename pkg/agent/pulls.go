@@ -2,6 +2,8 @@ package agent
 
 import (
 	"context"
+	"path/filepath"
+	"strings"
 	"time"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -11,8 +13,20 @@ import (
 
 // updatePulls gives the embedded registry the rules for pulls that this agent knows.
 func (a *Agent) updatePulls() {
-	if a.member.Replayed() {
-		a.embedded.pulls.Update(a.Node.Catalog(), a.Names)
+	replayed, rules := a.member.Replayed(), a.embedded.pulls
+	switch {
+	case a.member.AccessInDoubt():
+		// A registry on a disk of its own still has the latest rules, unless it comes from a backup.
+		hasOwnDisk := !strings.HasPrefix(a.Config.Registry.Data, filepath.Clean(a.Config.DataDir)+string(filepath.Separator))
+		restores := a.boot.HasFile() || a.Node.Catalog().Founded()
+		// Without registry.auth, pushes are anonymous too, and they must read.
+		rules.SetDoubt(a.Config.Registry.Auth.Enabled() && (restores || !hasOwnDisk))
+		if replayed && !rules.InDoubt() {
+			rules.Update(a.Node.Catalog(), a.Names)
+		}
+	case replayed:
+		rules.Update(a.Node.Catalog(), a.Names)
+		rules.SetDoubt(false)
 	}
 }
 

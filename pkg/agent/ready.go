@@ -16,6 +16,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
@@ -123,9 +124,13 @@ func (a *Agent) checks() map[string]string {
 	if err := a.Node.DiskTrouble(); err != nil {
 		checks["raft"] = "the raft log can't be written: " + a.explainer.Summarize(err)
 	}
-	check("catalog", a.Node.Catalog().Position().GetEpoch() != "", "no catalog was received yet")
+	suspended := a.member.Suspended() // it must be reachable for its restore
+	check("catalog", a.Node.Catalog().Position().GetEpoch() != "" || suspended, "no catalog was received yet")
 	if checks["catalog"] == "ok" {
 		check("catalog", a.hasReported(), "the log of the group is not replayed yet")
+	}
+	if recovery.IsReplaced(a.Node.Catalog().Recovery()) {
+		checks["catalog"] = "another headquarters has replaced this one"
 	}
 	if a.Registry != nil {
 		checks["registry"] = "ok"
@@ -136,7 +141,7 @@ func (a *Agent) checks() map[string]string {
 		if sweepErr != nil {
 			why += ": " + a.explainer.Summarize(sweepErr)
 		}
-		check("sweep", swept, why)
+		check("sweep", swept || suspended, why)
 	}
 	return checks
 }

@@ -118,7 +118,7 @@ func testReadyCertificateEnded(t *testing.T) {
 	must(t, identity.InitCA(ca, "example.com"))
 	src := agenttest.EndingIdentity(t, ca, "hq", "s0")
 	hq := runTree(t, map[string]*gate{"hq": {url: "http://" + freeAddr(t)}}, "hq")["hq"]
-	secured := &Agent{health: new(report.Health), Config: hq.Config, Identity: src, Node: hq.Node, Checks: local.NewChecks()}
+	secured := &Agent{health: new(report.Health), Config: hq.Config, Identity: src, Node: hq.Node, member: hq.member, Checks: local.NewChecks()}
 	says := func() string { return secured.checks()["certificate"] }
 	if got := says(); time.Now().Before(src.NotAfter()) && got != "ok" {
 		t.Errorf("while it is good: %q", got)

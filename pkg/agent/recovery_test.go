@@ -248,6 +248,7 @@ func testRecoveryBesideALiveTree(t *testing.T) {
 	if state := first.agent.Node.Catalog().Recovery(); !recovery.IsReplaced(state) {
 		t.Fatal("the old headquarters has the state", state)
 	}
+	first.waitForProblemIDs("headquarters-replaced:hq", "signing-key-expires:hq", "access-open")
 	second.kill()
 	first.push("app/first:1", image(100, 1))
 	time.Sleep(time.Minute)

@@ -41,6 +41,9 @@ func (a *Agent) openState() (err error) {
 	if a.RegistryOpenSince, err = setup.RegistryOpenSince(cfg, a.Store); err != nil {
 		return err
 	}
+	if err := a.boot.Open(a.Store, a.env.Now()); err != nil {
+		return err
+	}
 	if err := a.openPeers(); err != nil {
 		return err
 	}
@@ -48,6 +51,7 @@ func (a *Agent) openState() (err error) {
 		return err
 	}
 	a.member = member.New(a.Node, cfg)
+	a.member.Boot = a.boot
 	a.router = &route.Router{Config: cfg, Node: a.member, Peers: a.Peers}
 	a.faults = &faults.Known{Config: cfg, Catalog: a.Node.Catalog}
 	a.faults.SetConfig(setup.Faults(cfg))
@@ -79,6 +83,7 @@ func (a *Agent) treeConfig() tree.Config {
 	tc.Manifests = source.Manifests{Store: a.Store.Store}
 	tc.Unlisted = func(snap *catalog.Snapshot, limit int) ([]catalog.Ref, error) { return a.refs.Unlisted(snap, limit) }
 	tc.HoldsSubscription = func(snap *catalog.Snapshot) bool { return a.desired.HoldsSubscription(snap) }
+	tc.AwaitsRestore = a.boot.AwaitsRestore
 	tc.OnParent = a.parentChanged
 	tc.ServeTunnel, tc.TunnelOptions = a.serveTunnel, a.tunnelOptions()
 	tc.Timeouts, tc.Logger, tc.Registerer, tc.Env = a.opts.Timeouts, a.Logger, a.Metrics, a.env
@@ -103,7 +108,7 @@ func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Unde
 	if a.Names.Rules != nil {
 		rc.Rename = a.Names.NameHere
 	}
-	rc.NewProject, rc.MayWrite = neighbors.NewProject, a.desired.MayWrite
+	rc.NewProject, rc.MayWrite = neighbors.NewProject, a.mayWrite
 	rc.UserAgent, rc.HeaderTimeout = userAgent(a.Version), cmp.Or(a.opts.RegistryTimeout, registryTimeout)
 	rc.Logger, rc.Env, rc.ObeyRateLimit = a.Logger, a.env, true
 	switch r.Type {
@@ -128,6 +133,14 @@ func (a *Agent) openRegistry(neighbors *source.Neighbors, underway *deliver.Unde
 		a.registry.Embedded = a.Embedded
 	}
 	return address, err
+}
+
+// mayWrite is asked before each request that changes the registry.
+func (a *Agent) mayWrite(repository string) (done func(), ok bool) {
+	if a.member.Suspended() {
+		return nil, false
+	}
+	return a.desired.MayWrite(repository)
 }
 
 func (a *Agent) openEmbedded(underway *deliver.Underway) (err error) {

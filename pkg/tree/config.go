@@ -82,6 +82,8 @@ type Config struct {
 	Settings *catalogv1.GroupSettings
 	// HoldsSubscription reports whether the group keeps its active keep and tags instead of those in Settings. Nil: never.
 	HoldsSubscription func(*catalog.Snapshot) bool
+	// AwaitsRestore reports whether a headquarters without a catalog must not start an empty one. Nil: never.
+	AwaitsRestore func() bool
 	// RaftServerTLS and RaftClientTLS secure raft's connections. Nil: no TLS.
 	RaftServerTLS, RaftClientTLS *tls.Config
 	// WatchConn returns a connection of raft after its handshake such that it ends when the certificate of its

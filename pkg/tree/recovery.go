@@ -80,6 +80,15 @@ func (a *answers) missing(groups []*catalogv1.Group, headquarters string) (paths
 	return paths
 }
 
+// GroupsHaveAnswered reports whether all groups have told this root what they know beyond the backup of a pending restore.
+func (n *Node) GroupsHaveAnswered() bool {
+	l, snap := n.leadership.Load(), n.Catalog()
+	if l == nil || snap.Recovery().GetPhase() == catalogv1.Recovery_PHASE_LOADING {
+		return false
+	}
+	return len(l.answersFor(snap).missing(n.expectedGroups(snap), n.cfg.Group)) == 0
+}
+
 // expectedGroups returns the groups below, without those that are away and whose sites are all revoked. A revoked site may
 // have joined again.
 func (n *Node) expectedGroups(snap *catalog.Snapshot) (groups []*catalogv1.Group) {

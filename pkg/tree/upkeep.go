@@ -119,7 +119,8 @@ func (l *leadership) upkeep(snap *catalog.Snapshot) []*catalogv1.Change {
 func (l *leadership) differences(snap *catalog.Snapshot) []*catalogv1.Change {
 	n := l.n
 	var changes []*catalogv1.Change
-	if n.cfg.headquarters() && snap.Position().GetEpoch() == "" && !snap.Restoring() {
+	awaitsRestore := snap.Restoring() || n.cfg.AwaitsRestore != nil && n.cfg.AwaitsRestore()
+	if n.cfg.headquarters() && snap.Position().GetEpoch() == "" && !awaitsRestore {
 		changes = append(changes, &catalogv1.Change{
 			Kind: &catalogv1.Change_Found{Found: &catalogv1.Found{Epoch: randomID()}}})
 	}

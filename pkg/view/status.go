@@ -184,7 +184,7 @@ func (d Status) item(alike []Problem) statusItem {
 	if len(affected) > 0 {
 		item.Summary += "; this also affects " + phrase.List(affected, statusNames)
 	}
-	commandIsNotEnough := first.Args["end"] != "" || first.Cause == cause.VisibilityDiffers || first.Cause == cause.TagsLost
+	commandIsNotEnough := first.Args["end"] != "" || slices.Contains(shownWithFix, first.Cause)
 	if commandIsNotEnough {
 		item.Summary += "; " + first.Fix
 	}
@@ -193,6 +193,12 @@ func (d Status) item(alike []Problem) statusItem {
 	}
 	item.Command = cmp.Or(item.Command, d.command("tree")+" --unhealthy")
 	return item
+}
+
+// shownWithFix are the causes whose fix the status includes.
+var shownWithFix = []string{
+	cause.VisibilityDiffers, cause.TagsLost,
+	cause.DataLost, cause.FoundEmpty, cause.RestoreUnfinished, cause.Replaced, cause.PolicyLost,
 }
 
 // command returns a command for the groups that the status describes.

@@ -132,7 +132,7 @@ type Member struct {
 	Expiries Expiries `json:"expiries,omitzero"`
 	// CauseSince is when Cause began, which may be later than Since; absent if that is not known.
 	CauseSince *time.Time `json:"causeSince,omitempty"`
-	// OtherCauses are further causes for which its registry refuses refs.
+	// OtherCauses are its further problems, such as other causes for which its registry refuses refs.
 	OtherCauses *[]OtherCause `json:"otherCauses,omitempty"`
 	// Sentences are the texts above, for translations.
 	Sentences Sentences `json:"sentences,omitzero"`

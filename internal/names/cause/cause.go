@@ -20,6 +20,13 @@ const (
 
 	Subscription = "subscription-waits"
 
+	// These follow the loss of a data directory or of headquarters.
+	DataLost          = "data-lost"
+	FoundEmpty        = "data-was-lost"
+	RestoreUnfinished = "restore-unfinished"
+	Replaced          = "headquarters-replaced"
+	PolicyLost        = "policy-lost"
+
 	// The agent that answers a question finds these, not the site itself.
 	Record          = "record-not-received"
 	Unreachable     = "unreachable"
@@ -59,6 +66,7 @@ const (
 	NoProject           = "missing-project"
 	NoRepository        = "repository-missing"
 	PullRule            = "pull-rule"
+	RefusedByCatalog    = "refused-by-catalog"
 	Quota               = "quota"
 	RaftLog             = "raft-log"
 	ReadOnly            = "read-only"

@@ -76,7 +76,7 @@ type Site struct {
 	State      states.Site
 	LagSeconds float64
 	Reason     Reason
-	Others     []Reason // further reasons for which its registry refuses refs
+	Others     []Reason // further problems, such as other reasons for which its registry refuses refs
 
 	// ChangesTags reports whether fanout may change the tags of a repository there.
 	ChangesTags func(repository string) bool

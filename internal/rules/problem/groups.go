@@ -17,6 +17,9 @@ func (l *list) addGroups(f Facts) {
 	outages := map[string]int{} // for each group that hides those below it, the index of the problem to blame
 	shared := map[ending]int{}  // the index of each key or authority that ends
 	for _, g := range f.Groups {
+		if l.blameSuspension(g) {
+			continue
+		}
 		silenceExplained := l.addOutage(f, g, outages)
 		stateExplained := silenceExplained || goesWell(g.State, g.LagSeconds)
 		for _, s := range g.Sites {
@@ -24,6 +27,10 @@ func (l *list) addGroups(f Facts) {
 				stateExplained = stateExplained || p.State != ""
 				switch {
 				case listedByRef[p.Cause], silenceExplained && p.isSilence(): // only an effect
+				case p.Cause == cause.RefusedByCatalog && s.lacksPolicy(): // a push that waits for that policy
+				case isSuspension(p) || p.Cause == cause.PolicyLost: // all members report it
+					p.Subject.Site = ""
+					l.add(p)
 				case p.Cause == cause.Unheard && s.IsAwaited():
 					l.add(awaitedBy(g.Path, s))
 				default:

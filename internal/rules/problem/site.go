@@ -49,7 +49,7 @@ func (s Site) Problems(group string, now *time.Time) (out []Problem) {
 		out = append(out, s.stateProblem(group))
 	}
 	for _, r := range s.Others {
-		out = append(out, s.reportedProblem(group, r))
+		out = append(out, asNotice(s.reportedProblem(group, r)))
 	}
 	out = slices.Concat(out, s.expiryProblems(group, now), s.diskProblems(), s.settingProblems(group))
 	for i := range out {

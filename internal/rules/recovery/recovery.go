@@ -11,6 +11,9 @@ import (
 // Level is the feature level from which a group stores a Recovery, and its sites keep newer tags.
 const Level = 10
 
+// CatalogFile in the data directory is a saved catalog, which an agent of headquarters restores by itself.
+const CatalogFile = "restore.catalog"
+
 // IsPending reports whether a headquarters was restored, and the restore is not finished.
 func IsPending(r *catalogv1.Recovery) bool {
 	return r.GetPhase() != catalogv1.Recovery_PHASE_UNSPECIFIED && !IsReplaced(r)
@@ -101,6 +104,11 @@ func (h History) Decided(rec *catalogv1.Record, digest string) *catalogv1.Decisi
 		}
 	}
 	return d
+}
+
+// IsRestored reports whether an image of a record was chosen before the last restore. The record may be nil.
+func (h History) IsRestored(rec *catalogv1.Record, digest string) bool {
+	return rec != nil && len(h.Ancestors) > 0 && h.Decided(rec, digest).GetEpoch() != h.Epoch
 }
 
 // Keeps reports whether a site keeps what it has delivered, although a record wants another digest there.

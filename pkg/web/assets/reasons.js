@@ -67,6 +67,7 @@ const zh = {
   "ReferrersNotListed": "关联制品无法列出",
   "ReferrersPublished": "已发布关联制品",
   "RegistryAvailable": "镜像仓库恢复",
+  "DataLost": "数据目录内容丢失",
   "RegistryLost": "镜像仓库内容丢失",
   "RegistryUnavailable": "镜像仓库不可用",
   "Removed": "已移除",

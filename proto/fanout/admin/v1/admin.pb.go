@@ -13840,7 +13840,9 @@ func (x *LinkSample) GetBudget() int64 {
 type FinishRestoreRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// order says how.
-	Order         *v1.RecoveryOrder `protobuf:"bytes,1,opt,name=order,proto3" json:"order,omitempty"`
+	Order *v1.RecoveryOrder `protobuf:"bytes,1,opt,name=order,proto3" json:"order,omitempty"`
+	// fresh starts an empty catalog at a headquarters that has lost its data. The order is ignored.
+	Fresh         bool `protobuf:"varint,160,opt,name=fresh,proto3" json:"fresh,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -13882,11 +13884,20 @@ func (x *FinishRestoreRequest) GetOrder() *v1.RecoveryOrder {
 	return nil
 }
 
+func (x *FinishRestoreRequest) GetFresh() bool {
+	if x != nil {
+		return x.Fresh
+	}
+	return false
+}
+
 // FinishRestoreResponse describes the restore.
 type FinishRestoreResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// report is what the groups know.
-	Report        *v1.RecoveryReport `protobuf:"bytes,1,opt,name=report,proto3" json:"report,omitempty"`
+	Report *v1.RecoveryReport `protobuf:"bytes,1,opt,name=report,proto3" json:"report,omitempty"`
+	// loading answers a dry run while the agent still loads the backup. There is no report then.
+	Loading       bool `protobuf:"varint,160,opt,name=loading,proto3" json:"loading,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -13926,6 +13937,13 @@ func (x *FinishRestoreResponse) GetReport() *v1.RecoveryReport {
 		return x.Report
 	}
 	return nil
+}
+
+func (x *FinishRestoreResponse) GetLoading() bool {
+	if x != nil {
+		return x.Loading
+	}
+	return false
 }
 
 // Now describes what some waves show now.
@@ -15250,11 +15268,13 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"LinkSample\x120\n" +
 	"\x05start\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05start\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x16\n" +
-	"\x06budget\x18\x03 \x01(\x03R\x06budget\"K\n" +
+	"\x06budget\x18\x03 \x01(\x03R\x06budget\"b\n" +
 	"\x14FinishRestoreRequest\x123\n" +
-	"\x05order\x18\x01 \x01(\v2\x1d.fanout.tree.v1.RecoveryOrderR\x05order\"O\n" +
+	"\x05order\x18\x01 \x01(\v2\x1d.fanout.tree.v1.RecoveryOrderR\x05order\x12\x15\n" +
+	"\x05fresh\x18\xa0\x01 \x01(\bR\x05fresh\"j\n" +
 	"\x15FinishRestoreResponse\x126\n" +
-	"\x06report\x18\x01 \x01(\v2\x1e.fanout.tree.v1.RecoveryReportR\x06report2\xe7*\n" +
+	"\x06report\x18\x01 \x01(\v2\x1e.fanout.tree.v1.RecoveryReportR\x06report\x12\x19\n" +
+	"\aloading\x18\xa0\x01 \x01(\bR\aloading2\xe7*\n" +
 	"\fAdminService\x12N\n" +
 	"\aPublish\x12\x1f.fanout.admin.v1.PublishRequest\x1a .fanout.admin.v1.PublishResponse0\x01\x12E\n" +
 	"\x04Tree\x12\x1c.fanout.admin.v1.TreeRequest\x1a\x1d.fanout.admin.v1.TreeResponse0\x01\x12H\n" +

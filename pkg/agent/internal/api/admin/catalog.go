@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"iter"
-	"math"
 	"os"
 
 	"google.golang.org/grpc"
@@ -21,6 +19,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/leftovers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/boot"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -30,6 +29,7 @@ import (
 // CatalogHandlers save and restore the catalog, and manage its policies, takeovers and waiting deletions.
 type CatalogHandlers struct {
 	*Base
+	Boot      *boot.Loader
 	Desired   *desired.View
 	Leftovers *leftovers.Tracker
 }
@@ -102,6 +102,9 @@ func (s *CatalogHandlers) RestoreCatalog(
 	if err := s.headquarters("restore the catalog"); err != nil {
 		return err
 	}
+	if err := s.Boot.Await(ctx); err != nil { // its roles and revocations decide about this call
+		return catalogStatus(err)
+	}
 	root, err := s.Router.Root(ctx, route.Ask)
 	if err != nil {
 		return err
@@ -125,7 +128,11 @@ func (s *CatalogHandlers) RestoreCatalog(
 	if err != nil {
 		return catalogStatus(err)
 	}
-	at, err := s.Node.RestoreRecords(ctx, actor, saved, recordsIn(file))
+	var at *catalogv1.Position
+	err = s.Boot.Supersede(ctx, func() (err error) {
+		at, err = s.Node.RestoreRecords(ctx, actor, saved, boot.RecordsIn(file))
+		return err
+	})
 	if err != nil {
 		s.Logger.Warn("restoring a catalog", "actor", actor, "error", err)
 		return catalogStatus(err)
@@ -139,22 +146,6 @@ func (s *CatalogHandlers) RestoreCatalog(
 	report, _ := s.Node.FinishRestore(ctx, actor, &treev1.RecoveryOrder{DryRun: true}) // the restore has succeeded in any case
 	return stream.SendAndClose(&adminv1.RestoreCatalogResponse{Epoch: at.GetEpoch(), From: from.GetEpoch(),
 		Revision: at.GetRevision(), Records: uint64(records), Report: report})
-}
-
-// recordsIn yields the records of a saved catalog.
-func recordsIn(file io.ReaderAt) iter.Seq2[*catalogv1.Record, error] {
-	return func(yield func(*catalogv1.Record, error) bool) {
-		enough := errors.New("enough")
-		_, err := catalog.Scan(io.NewSectionReader(file, 0, math.MaxInt64), func(rec *catalogv1.Record) error {
-			if !yield(rec, nil) {
-				return enough
-			}
-			return nil
-		})
-		if err != nil && !errors.Is(err, enough) {
-			yield(nil, err)
-		}
-	}
 }
 
 // catalogStatus converts an error of these calls for the caller.

@@ -5,6 +5,9 @@ import (
 	"context"
 	"fmt"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
@@ -21,8 +24,21 @@ func (s *CatalogHandlers) FinishRestore(
 	if err := s.headquarters("finish a restore"); err != nil {
 		return nil, err
 	}
+	switch loading, err := s.Boot.Loading(); {
+	case !loading || req.GetFresh():
+	case err != nil:
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"the agent can't load the backup: %v; correct that, or run 'fanoutctl catalog restore FILE'", err)
+	case req.GetOrder().GetDryRun():
+		return &adminv1.FinishRestoreResponse{Loading: true}, nil
+	default:
+		return nil, status.Error(codes.Unavailable, "the agent still loads the backup: try again")
+	}
 	return route.AtRoot(ctx, s.Router, actor, route.Ask, req, adminv1.AdminServiceClient.FinishRestore,
 		func(ctx context.Context) (*adminv1.FinishRestoreResponse, error) {
+			if req.GetFresh() {
+				return &adminv1.FinishRestoreResponse{}, catalogStatus(s.Boot.StartFresh(ctx))
+			}
 			report, err := s.Node.FinishRestore(ctx, actor, req.GetOrder())
 			if err != nil {
 				return nil, catalogStatus(err)

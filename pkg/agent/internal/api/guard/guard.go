@@ -62,6 +62,8 @@ type Guard struct {
 	Understand func(ctx context.Context, req any) error
 	// Ready returns an error while Tables is out of date; nil: it never is.
 	Ready func() error
+	// Headquarters limits the calls during a recovery; nil: there are no such limits.
+	Headquarters Headquarters
 
 	refused calls.Repeats
 }
@@ -229,8 +231,17 @@ func with(ctx context.Context, c Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
 
-// identify finds out who calls, and refuses agents that may not call the method.
+// identify finds out who calls, and refuses those who may not call the method now, whatever their roles are.
 func (g *Guard) identify(ctx context.Context, method string) (access.Method, Caller, error) {
+	m, c, err := g.findCaller(ctx, method)
+	if err == nil {
+		err = g.checkRecovery(method, m, c)
+	}
+	return m, c, err
+}
+
+// findCaller finds out who calls, and refuses agents that may never call the method.
+func (g *Guard) findCaller(ctx context.Context, method string) (access.Method, Caller, error) {
 	m, known := access.Methods[method]
 	if !known {
 		return m, Caller{}, status.Errorf(codes.Unimplemented, "%s is not known", method)

@@ -84,10 +84,11 @@ func (h *History) loadBaseline() error {
 		return err
 	}
 	d := h.DistrustNow()
+	publishesOld := h.Config.Publish.Existing == "publish" && !h.isSuspended()
 	_, err = h.Store.Value(BaselineKey)
 	switch {
 	case err == nil && (d.At.IsZero() || d.Swept): // an earlier version has read all of this registry
-	case errors.Is(err, store.ErrNotFound) && d.At.IsZero() && h.Config.Publish.Existing == "publish": // old tags are pushes, too
+	case errors.Is(err, store.ErrNotFound) && d.At.IsZero() && publishesOld: // old tags are pushes, too
 	case err != nil && !errors.Is(err, store.ErrNotFound):
 		return err
 	default:

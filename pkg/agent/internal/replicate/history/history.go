@@ -34,6 +34,8 @@ type Deps struct {
 	Refs     *refs.Table
 	// Watch reports changes of the catalog.
 	Watch func() (changed <-chan struct{}, stop func())
+	// Suspended is member.Member.Suspended; nil: never.
+	Suspended func() bool
 	// NoteMissing is told of a push that failed, since a person may have to create its repository.
 	NoteMissing func(repo string, err error)
 	Lost        func()        // called when the registry was wiped or restored

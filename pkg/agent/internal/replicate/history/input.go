@@ -38,6 +38,7 @@ func (h *History) MergeInput(ref catalog.Ref, rec *catalogv1.Record, st refs.Sto
 		in.Deletes = set.GetPublish().GetDeletes()
 		in.TheirsShown = h.Refs.WasShown(rec)
 		in.Existing = h.isOld(ref, rec, st, observed)
+		h.compareWithRestored(&in, snap, st)
 	}
 	return in
 }

@@ -36,7 +36,8 @@ func (h *History) StorePush(ref catalog.Ref, digest string, at time.Time) {
 	if !h.Config.Headquarters() || !at.After(h.DistrustNow().At) {
 		return
 	}
-	err := h.Refs.PushOverOld(ref, digest, h.HasBaseline(ref.Repository))
+	// During a restore, a tag without a state may also come from a backup of the registry.
+	err := h.Refs.PushOverOld(ref, digest, h.HasBaseline(ref.Repository) && !h.isSuspended())
 	if err != nil {
 		h.Logger.Warn("a push was not stored; it is not published if the agent ends first", "ref", ref.String(), "error", err)
 	}

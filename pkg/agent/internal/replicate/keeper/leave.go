@@ -1,6 +1,7 @@
 package keeper
 
 import (
+	"cmp"
 	"context"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -44,7 +45,7 @@ func (k *Keeper) report(ctx context.Context, f *facts, v reconcile.Verdict) erro
 		return k.Publisher.EndDeletion(ctx, f.wanted)
 	}
 	if f.BaseIsNewer {
-		k.leave(f, refs.Drifted, v.Reason, causes.NewerThanBackup(f.ref, f.state.LastChange(f.observed).GetDigest()))
+		k.leave(f, refs.Drifted, v.Reason, causes.NewerThanBackup(f.ref, cmp.Or(f.state.LastChange(f.observed).GetDigest(), f.observed)))
 		return nil
 	}
 	k.Events.Warning("Drift", f.ref.String(), v.Reason)

@@ -123,7 +123,8 @@ func (s *Sweeper) firstBaseline(ctx context.Context) bool {
 	changed, stop := s.Node.Watch()
 	defer stop()
 	needed := func() bool {
-		return s.Config.Headquarters() && !s.Node.HasCatalog() && !s.Baseline.ReposListed() && s.Baseline.DistrustNow().At.IsZero()
+		waits := !s.Node.HasCatalog() || s.Node.Suspended()
+		return s.Config.Headquarters() && waits && !s.Baseline.ReposListed() && s.Baseline.DistrustNow().At.IsZero()
 	}
 	for failures := 0; needed(); failures++ {
 		s.Begin(true)

@@ -37,6 +37,10 @@ func (s *Sweeper) Run(ctx context.Context) {
 	if !s.firstBaseline(ctx) || !s.Node.WaitForCatalog(ctx) {
 		return
 	}
+	s.Node.UnlessSuspended(ctx, s.sweepForever)
+}
+
+func (s *Sweeper) sweepForever(ctx context.Context) {
 	s.load()
 	urgent, next := true, time.Now() // next is when the next whole sweep is due
 	for failures := 0; ; {

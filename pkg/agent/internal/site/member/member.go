@@ -20,6 +20,7 @@ import (
 // Member is a node of the tree, with its site's configuration.
 type Member struct {
 	*tree.Node
+	Boot   Boot // nil: the machine has no past
 	config *config.Config
 }
 

@@ -35,6 +35,8 @@ import (
 const (
 	// FileName is the name of the file in registry.data. It exists only while there are rules or accounts.
 	FileName = "pull-rules.json"
+	// doubtSuffix makes the name of an empty file that exists while the rules are in doubt.
+	doubtSuffix = ".in-doubt"
 	// format changes only if an earlier version would open something by mistake. That version then closes everything.
 	format = 1
 	// RetryAfter is the pause after the file could not be written.
@@ -58,6 +60,7 @@ type Keeper struct {
 	logger      *slog.Logger
 
 	mu       sync.Mutex
+	inDoubt  bool
 	current  file
 	pulls    *registry.EmbeddedPulls // made from current
 	state    *treev1.PullState       // made from current
@@ -81,6 +84,8 @@ func Open(dir, group string, logger *slog.Logger) *Keeper {
 		f = file{Rules: pull.Rules{Login: []string{pattern.Everything}}}
 	}
 	k.use(f)
+	_, err = os.Stat(k.path + doubtSuffix)
+	k.inDoubt = err == nil
 	return k
 }
 
@@ -102,7 +107,34 @@ func read(path string) (f file, _ error) {
 func (k *Keeper) Pulls() *registry.EmbeddedPulls {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	if k.inDoubt {
+		return &registry.EmbeddedPulls{NeedsLogin: func(string) bool { return true }, MayPull: func(_, _ string) bool { return false }}
+	}
 	return k.pulls
+}
+
+// InDoubt returns what SetDoubt has set.
+func (k *Keeper) InDoubt() bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.inDoubt
+}
+
+// SetDoubt sets whether the rules may be those of an old backup. If so, the registry refuses anonymous pulls and pull
+// accounts, also after a restart.
+func (k *Keeper) SetDoubt(inDoubt bool) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.inDoubt == inDoubt {
+		return
+	}
+	k.inDoubt = inDoubt
+	// The file only covers the time in which the next agent replays its log.
+	if inDoubt {
+		_ = os.WriteFile(k.path+doubtSuffix, nil, 0o600)
+	} else {
+		_ = os.Remove(k.path + doubtSuffix)
+	}
 }
 
 // State returns what the site reports about the rules.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/store"
 )
@@ -33,10 +34,11 @@ func (t *Table) ListOld(repo string, tags map[string]bool, lost time.Time) error
 	}
 	slices.Sort(present) // as the store has them
 	err := t.update(present, func(ref catalog.Ref, st Stored) (store.RefState, bool) {
-		_, inCatalog := snap.Get(ref)
+		record, inCatalog := snap.Get(ref)
+		isRestored := recovery.HistoryOf(snap).IsRestored(record, catalog.TagDigest(record))
 		switch {
 		case st.Known && !stale(st), st.BaseRevision > 0: // if it is stale, the catalog's record is delivered again
-		case !inCatalog:
+		case !inCatalog, isRestored && lost.IsZero():
 			return store.RefState{Existing: true, At: now}, true
 		case !st.Known && !lost.IsZero():
 			return store.RefState{At: lost}, true // no push, until the tag shows what the catalog says

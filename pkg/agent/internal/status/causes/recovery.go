@@ -20,3 +20,55 @@ func NewerThanBackup(ref catalog.Ref, digest string) *treev1.Trouble {
 	return New(cause.NewerThanBackup, sentence.New("newer-than-backup",
 		"the site keeps this tag as it is, since that is newer than the backup from which headquarters was restored"), fix)
 }
+
+// DataLost is the problem of a headquarters that has had a catalog, and has none now.
+func DataLost(dataDir string) *treev1.Trouble {
+	return New(cause.DataLost,
+		sentence.New("data-lost", "headquarters has lost its data, and publishes nothing: the data directory %s has no catalog", dataDir),
+		sentence.New("fix-data-lost", "mount its disk and restart the agent; if the data is gone, run 'fanoutctl catalog restore FILE' "+
+			"or 'fanoutctl catalog adopt'; to start without images and policies, run 'fanoutctl restore --fresh'"))
+}
+
+// FoundEmpty is the advice for a site that has lost its data.
+func FoundEmpty(dataDir string) *treev1.Trouble {
+	return New(cause.FoundEmpty,
+		sentence.New("data-was-lost", "the agent found its data directory %s empty, although it has run before", dataDir),
+		sentence.New("fix-data-was-lost", "if a disk is not mounted, mount it and restart the agent; otherwise this advice ends after a day"))
+}
+
+// RestoreUnfinished is the problem of a headquarters whose restore waits for its last step.
+func RestoreUnfinished() *treev1.Trouble {
+	return New(cause.RestoreUnfinished,
+		sentence.New("restore-unfinished", "the restore of headquarters is not finished, so pushes and groups wait"),
+		sentence.New("fix-restore-unfinished", "apply the settings that have changed since the backup, and run: fanoutctl restore --finish"))
+}
+
+// RestoreIncomplete is the problem of a headquarters that has received only a part of a saved catalog.
+func RestoreIncomplete() *treev1.Trouble {
+	return New(cause.RestoreUnfinished, sentence.New("restore-incomplete", "only a part of the saved catalog is restored"),
+		sentence.New("fix-restore-incomplete", "if the command was interrupted, run it again: fanoutctl catalog restore FILE"))
+}
+
+// RestoreFailed is the problem of a saved catalog that the agent can't restore by itself.
+func RestoreFailed(file string, err error) *treev1.Trouble {
+	return New(cause.RestoreUnfinished, sentence.New("restore-failed", "the agent can't restore %s: %s", file, err.Error()),
+		sentence.New("fix-restore-failed", "correct that, or run: fanoutctl catalog restore FILE"))
+}
+
+// Replaced is the problem of a headquarters that has a successor at an address.
+func Replaced(successor string) *treev1.Trouble {
+	return New(cause.Replaced,
+		sentence.New("headquarters-replaced", "the headquarters at %s has replaced this one, which publishes nothing more", successor),
+		sentence.New("fix-headquarters-replaced", "push to the new one; to join it, stop this agent, move its configuration directory and "+
+			"its dataDir away, run 'fanoutctl token create' there for a new member, and then 'fanoutctl join' here"))
+}
+
+// maxNamedHeld bounds the repositories that PolicyLost names.
+const maxNamedHeld = 5
+
+// PolicyLost is the problem of repositories whose pushes wait since a restore.
+func PolicyLost(repositories []string) *treev1.Trouble {
+	return New(cause.PolicyLost,
+		sentence.New("policy-lost", "pushes to %s wait, since the restore may have lost a policy", sentence.List(repositories, maxNamedHeld)),
+		sentence.New("fix-policy-lost", "apply your policies again; if none is missing, run: fanoutctl restore --finish --without-policies"))
+}

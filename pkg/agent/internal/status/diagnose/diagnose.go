@@ -31,6 +31,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/boot"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
@@ -64,6 +65,7 @@ type Doctor struct {
 	Identity *identity.Source // nil without TLS
 	Login    *login.Provider  // nil: people can't log in
 	Node     *member.Member
+	Boot     *boot.Loader
 	Peers    *peers.Peers
 	Issuer   *issuer.Issuer
 	Router   *route.Router
@@ -180,7 +182,9 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks = append(checks, checkRootKey(d.Config, len(d.Node.Catalog().Members()))...)
 	checks = append(checks, d.checkParents(ctx)...)
 	checks = append(checks, d.checkClients()...)
-	if d.Registry != nil {
+	if d.Registry != nil && d.Node.Suspended() {
+		checks = append(checks, Unknown("registry", "it is not tested while this headquarters must change nothing there"))
+	} else if d.Registry != nil {
 		checks = append(checks, d.CheckRights(ctx)...)
 		checks = append(checks, d.checkSharing()...)
 		checks = append(checks, d.CheckMissing(ctx)...)

@@ -107,6 +107,9 @@ func (d *Doctor) checkClones() (checks []Check) {
 // that.
 func (d *Doctor) checkEpoch() Check {
 	const name = "epoch"
+	if t := d.Boot.Problem(); t != nil {
+		return Fail(name, t.GetSummary(), t.GetMend()).about(causes.Exact(t))
+	}
 	if problem, fix := d.Node.EpochProblem(); problem != "" {
 		if loses := d.Node.EpochLoss(""); loses != "" {
 			problem += "; if it is accepted, the group loses " + loses

@@ -21,6 +21,9 @@ func (d *Doctor) checkTrust(now time.Time) []Check {
 	if why := d.Node.Withheld(); why != "" {
 		return []Check{Fail("signed records", why, "run fanoutctl doctor at an agent of "+d.Node.Roster().Parent)}
 	}
+	if d.Node.Suspended() && !d.Node.Catalog().Founded() {
+		return nil // there is nothing to sign
+	}
 	return []Check{judgeTrust(d.Node.TrustStatus(), d.Config.Headquarters() && d.Config.Trust.Key == "", now)}
 }
 

@@ -164,7 +164,7 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		Authorities: h.GetAuthorities(), CatchingUp: h.GetCatchingUp(),
 		RegistryFails: h.GetRegistryFailingSince() != nil, ReadOnly: h.GetReadOnlySince() != nil,
 	}
-	if states.OfSite(h) == states.Degraded { // otherwise they are from before the site fell silent
+	if !states.OfSite(h).Silent() { // otherwise they are from before the site fell silent
 		m.OtherTroubles = h.GetOtherTroubles()
 	}
 	if IsSilent(h) {

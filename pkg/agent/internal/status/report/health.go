@@ -27,6 +27,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/sweep"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/boot"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
@@ -58,6 +59,7 @@ type Health struct {
 	Env         *env.Env
 	Identity    *identity.Source // nil without TLS
 	Node        *member.Member
+	Boot        *boot.Loader
 	Fetcher     *transfer.Fetcher
 	Publisher   *publish.Publisher
 	Desired     *desired.View
@@ -238,6 +240,7 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	if !r.setSiteProblem(h, state.Err) && !r.setPendingProblem(h, pending, state.SweepErr, state.NextSweep) {
 		r.setProgress(h, pending)
 	}
+	h.OtherTroubles = append(h.OtherTroubles, r.Boot.Notices()...)
 	return h
 }
 

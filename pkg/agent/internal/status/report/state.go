@@ -30,13 +30,18 @@ func setState(h *treev1.SiteHealth, state states.Site, reason *sentence.Sentence
 
 // setSiteProblem sets the state if something is wrong with the site as a whole.
 func (r *Health) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
-	diskErr := r.Node.DiskTrouble()
+	diskErr, suspended := r.Node.DiskTrouble(), r.Boot.Problem()
 	var reason *sentence.Sentence
 	switch {
 	case r.Node.Removed():
 		reason = sentence.Quote(r.Node.RemovedReason())
 	case r.Node.Estranged() != "":
 		reason = sentence.Quote(r.Node.Estranged())
+	case suspended != nil && diskErr == nil:
+		h.Trouble, reason = suspended, causes.Summary(suspended)
+		if regErr != nil && !r.Config.Witness() {
+			h.OtherTroubles = append(h.OtherTroubles, proto.CloneOf(r.Explainer.ExplainWithError(regErr)))
+		}
 	case r.Config.Witness() && diskErr == nil:
 		setState(h, states.Witness, nil)
 		return true

@@ -1,0 +1,54 @@
+package guard
+
+import (
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	joinv1 "github.com/fanout-io/fanout/proto/fanout/join/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// Headquarters has the state of a recovery. *member.Member implements it, and describes the methods.
+type Headquarters interface {
+	Suspended() bool
+	AccessInDoubt() bool
+	Catalog() *catalog.Snapshot
+}
+
+// recoveryMethods are those that a recovery needs. They give a site neither records nor content.
+var recoveryMethods = map[string]bool{
+	treev1.TreeService_Attach_FullMethodName:           true,
+	treev1.TreeService_Identify_FullMethodName:         true,
+	treev1.TreeService_Remind_FullMethodName:           true,
+	treev1.TreeService_ReportDown_FullMethodName:       true,
+	treev1.TreeService_Tunnel_FullMethodName:           true,
+	joinv1.JoinService_Join_FullMethodName:             true,
+	joinv1.JoinService_Renew_FullMethodName:            true,
+	adminv1.AdminService_RestoreCatalog_FullMethodName: true,
+	adminv1.AdminService_FinishRestore_FullMethodName:  true,
+}
+
+// checkRecovery refuses the sites and users that may have been revoked without this headquarters knowing it.
+func (g *Guard) checkRecovery(method string, m access.Method, c Caller) error {
+	hq := g.Headquarters
+	if hq == nil || m.Anybody || recoveryMethods[method] || !hq.Suspended() {
+		return nil
+	}
+	if c.Agent.Site != "" && c.Agent.Group != g.Group {
+		return status.Error(codes.Unavailable, "headquarters waits for its restore, or was replaced: run 'fanoutctl status' there")
+	}
+	isUser := c.Agent.Site == "" && c.Name != access.Local && !c.trusted
+	snap := hq.Catalog()
+	if m.Verb == access.Publish && !snap.Founded() {
+		return status.Error(codes.FailedPrecondition, "headquarters has no catalog, and waits for its restore: see 'fanoutctl status'")
+	}
+	seesNoRecords := m.Verb == access.View && !snap.Founded() && !snap.Restoring()
+	if !isUser || seesNoRecords || !hq.AccessInDoubt() {
+		return nil
+	}
+	return status.Error(codes.FailedPrecondition, "headquarters does not know yet which users were revoked: run this command on its "+
+		"machine, or first restore it and run 'fanoutctl restore --finish'")
+}

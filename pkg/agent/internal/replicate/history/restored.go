@@ -1,0 +1,36 @@
+package history
+
+import (
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/reconcile"
+)
+
+func (h *History) isSuspended() bool { return h.Suspended != nil && h.Suspended() }
+
+// compareWithRestored completes the input at headquarters for a restored record that this site has not applied yet. The
+// registry may be older or newer than that record. So only a notification proves a push.
+func (h *History) compareWithRestored(in *reconcile.Input, snap *catalog.Snapshot, st refs.Stored) {
+	rec, history := in.Theirs, recovery.HistoryOf(snap)
+	wanted, observed := catalog.TagDigest(rec), in.Ours.Digest
+	if in.BaseRevision > 0 || !history.IsRestored(rec, wanted) {
+		return
+	}
+	in.Own = false // the site that has published it had the same name, but another registry
+	if observed == "" || observed == wanted || observed == st.Intent {
+		return
+	}
+	storedPush := st.Known && !st.IsOld() && st.Base == "" && st.Intent == "" && st.At.After(h.DistrustNow().At)
+	if storedPush || in.PushedAt.After(catalog.OrderedAt(rec)) {
+		in.Base, in.BaseRevision, in.Existing = reconcile.Side{Known: true, Digest: wanted}, rec.GetRevision(), false
+		return
+	}
+	ref := catalog.RefOf(rec)
+	in.Existing = in.Existing || st.Existing || !h.HasBaseline(ref.Repository)
+
+	// A first release that had not reached headquarters, as far as the saved catalog knew, only looks deleted.
+	stored, _ := snap.Get(ref)
+	isAdopted := history.Ancestors[len(history.Ancestors)-1].GetAdopted()
+	in.BaseIsNewer = rec.GetDeleted() && !catalog.Tombstone(stored) && (isAdopted || snap.ActiveRollout(ref) != nil)
+}

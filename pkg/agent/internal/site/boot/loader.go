@@ -1,0 +1,203 @@
+package boot
+
+import (
+	"context"
+	"errors"
+	"io"
+	"iter"
+	"log/slog"
+	"math"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+const (
+	// pollEvery is how often an agent without a finished catalog looks for the file.
+	pollEvery = 250 * time.Millisecond
+	// retryAfter is the pause after the file was not restored.
+	retryAfter = 10 * time.Second
+)
+
+// Loader accompanies an agent until it has a catalog that it can use.
+type Loader struct {
+	*State
+	Env    *env.Env
+	Node   *member.Member
+	Events *telemetry.Events
+	Logger *slog.Logger
+
+	turn    wait.Lock // held during a restore
+	failure atomic.Pointer[error]
+	ended   atomic.Bool
+}
+
+// Run restores the file whenever there is one. It ends when the agent has a catalog and no restore is pending.
+func (l *Loader) Run(ctx context.Context) {
+	defer l.ended.Store(true)
+	if l.foundEmpty {
+		t := causes.FoundEmpty(l.config.DataDir)
+		l.Events.AddSentence("Warning", "DataLost", nil, causes.Summary(t), "")
+		l.Logger.Warn("the data directory is empty, although this agent has run before", "path", l.config.DataDir, "to_do", t.GetMend())
+	}
+	for noted := false; l.Node.WaitForCatalog(ctx); {
+		pause := pollEvery
+		if err := l.load(ctx); err != nil && ctx.Err() == nil {
+			l.Logger.Warn("the saved catalog was not restored", "path", l.filePath(), "error", err, "retry_in", retryAfter)
+			pause = retryAfter
+		}
+		snap := l.Node.Catalog()
+		if snap.Position().GetEpoch() != "" && !noted {
+			noted = true
+			if err := l.writeNote(); err != nil {
+				l.Logger.Warn("a loss of the data directory will not be noticed", "error", err)
+			}
+		}
+		isPending := snap.Restoring() || recovery.IsPending(snap.Recovery())
+		if noted && !isPending && !l.HasFile() || !wait.Sleep(ctx, pause) {
+			return
+		}
+	}
+}
+
+// load restores the file, if there is one and the group is ready for it. The file goes last, so a crash repeats all steps.
+func (l *Loader) load(ctx context.Context) (err error) {
+	if err := l.turn.Lock(ctx); err != nil {
+		return err
+	}
+	defer l.turn.Unlock()
+	defer func() { l.failure.Store(&err) }()
+	l.lookForFile()
+	snap := l.Node.Catalog()
+	wasUsed := snap.Position().GetRevision() > 0 || snap.Recovery() != nil
+	switch {
+	case !l.HasFile():
+		return nil
+	case wasUsed && !recovery.IsPending(snap.Recovery()):
+		l.Logger.Warn("the saved catalog is removed, since this headquarters has a catalog", "path", l.filePath())
+		return l.removeFile()
+	case len(snap.Members()) > 1 && (!l.Node.IsRoot() || snap.Level() < recovery.Level):
+		return errors.New("this member must be the root, and all members must be upgraded")
+	case !l.Node.IsRoot() || snap.Level() < recovery.Level:
+		return nil
+	}
+	return l.restoreFile(ctx)
+}
+
+func (l *Loader) restoreFile(ctx context.Context) error {
+	file, err := os.Open(l.filePath())
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	saved, err := catalog.Scan(file, func(*catalogv1.Record) error { return ctx.Err() })
+	if err != nil {
+		return err
+	}
+	at, err := l.Node.BeginRestore(ctx, "fanoutd", saved, RecordsIn(file))
+	if err != nil {
+		return err
+	}
+	l.Events.AddSentence("Normal", "CatalogRestored", nil,
+		sentence.New("catalog-loaded", "the agent has loaded the saved catalog, at revision %s", at.GetRevision()), "")
+	l.forgetLoss()
+	loaded, _ := file.Stat()
+	if there, err := os.Stat(l.filePath()); err == nil && !os.SameFile(loaded, there) {
+		return nil // another backup has arrived meanwhile
+	}
+	return l.removeFile()
+}
+
+func (l *Loader) removeFile() error {
+	defer l.lookForFile()
+	return os.RemoveAll(l.filePath())
+}
+
+// forgetLoss ends the report of the empty directory, since a person has dealt with it.
+func (l *Loader) forgetLoss() {
+	_ = l.setEmptySince(time.Time{}) // at worst, the advice returns after a restart
+}
+
+// Loading reports whether a file waits to be restored. The error is that of the last attempt.
+func (l *Loader) Loading() (bool, error) {
+	if l.ended.Load() || !exists(l.filePath()) {
+		return false, nil
+	}
+	if err := l.failure.Load(); err != nil {
+		return true, *err
+	}
+	return true, nil
+}
+
+// Await waits until no file waits, or until an attempt to restore it has failed.
+func (l *Loader) Await(ctx context.Context) error {
+	for {
+		if loading, err := l.Loading(); !loading || err != nil {
+			return nil
+		}
+		if err := wait.For(ctx, pollEvery); err != nil {
+			return err
+		}
+	}
+}
+
+// Supersede runs the restore of another catalog. It removes a file that still waits, which would undo that restore.
+func (l *Loader) Supersede(ctx context.Context, restore func() error) error {
+	if err := l.turn.Lock(ctx); err != nil {
+		return err
+	}
+	defer l.turn.Unlock()
+	if err := restore(); err != nil {
+		return err
+	}
+	l.forgetLoss()
+	return l.removeFile()
+}
+
+// StartFresh lets the root of a headquarters that has lost its data start an empty catalog, and waits for that.
+func (l *Loader) StartFresh(ctx context.Context) error {
+	snap := l.Node.Catalog()
+	switch {
+	case snap.Position().GetRevision() > 0 || snap.Restoring() || snap.Recovery() != nil:
+		return status.Error(codes.FailedPrecondition, "this headquarters has a catalog; --fresh is only for one that has lost its data")
+	case exists(l.filePath()):
+		return status.Errorf(codes.FailedPrecondition, "a backup waits to be restored; to do without it, delete %s", l.filePath())
+	}
+	l.ranBefore.Store(false)
+	for !l.Node.Catalog().Founded() {
+		if err := wait.For(ctx, pollEvery); err != nil {
+			return err
+		}
+	}
+	l.forgetLoss()
+	return nil
+}
+
+// RecordsIn yields the records of a saved catalog.
+func RecordsIn(file io.ReaderAt) iter.Seq2[*catalogv1.Record, error] {
+	return func(yield func(*catalogv1.Record, error) bool) {
+		enough := errors.New("enough")
+		_, err := catalog.Scan(io.NewSectionReader(file, 0, math.MaxInt64), func(rec *catalogv1.Record) error {
+			if !yield(rec, nil) {
+				return enough
+			}
+			return nil
+		})
+		if err != nil && !errors.Is(err, enough) {
+			yield(nil, err)
+		}
+	}
+}

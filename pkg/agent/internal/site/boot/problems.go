@@ -1,0 +1,54 @@
+package boot
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// adviceTime is how long a site that has refilled by itself reports the loss of its data.
+const adviceTime = 24 * time.Hour
+
+// Problem returns why this headquarters is suspended, or nil.
+func (l *Loader) Problem() *treev1.Trouble {
+	if !l.Node.Replayed() || !l.Node.Suspended() {
+		return nil
+	}
+	snap := l.Node.Catalog()
+	loading, err := l.Loading()
+	switch state := snap.Recovery(); {
+	case recovery.IsReplaced(state):
+		return causes.Replaced(state.GetSuccessor())
+	case err != nil:
+		return causes.RestoreFailed(l.filePath(), err)
+	case !loading && (snap.Restoring() || state.GetPhase() == catalogv1.Recovery_PHASE_LOADING):
+		return causes.RestoreIncomplete()
+	case loading || state != nil:
+		return causes.RestoreUnfinished()
+	}
+	return causes.DataLost(l.config.DataDir)
+}
+
+// Notices returns the problems that a site has although it works.
+func (l *Loader) Notices() (out []*treev1.Trouble) {
+	if !l.Node.Replayed() || l.Node.Suspended() {
+		return nil
+	}
+	if since := l.EmptySince(); !since.IsZero() && l.Env.Since(since) < adviceTime {
+		out = append(out, causes.FoundEmpty(l.config.DataDir))
+	}
+	snap := l.Node.Catalog()
+	held := slices.Clone(snap.Recovery().GetHeld())
+	for _, p := range snap.Policies() {
+		held = slices.DeleteFunc(held, func(repo string) bool { return catalog.MatchPatterns(p.GetRepositories(), nil, repo) })
+	}
+	if len(held) > 0 {
+		out = append(out, causes.PolicyLost(held))
+	}
+	return out
+}
