@@ -7,7 +7,6 @@ import (
 	"net/url"
 	"os"
 	"slices"
-	"strings"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
@@ -118,17 +117,6 @@ func (a *app) listStoppedRollouts(saved checkedCatalog) {
 		if !catalog.Ended(r) {
 			fmt.Fprintf(a.stderr, "The restore has stopped a rollout. To see it, run: fanoutctl rollout show %s\n", screen.Clean(r.GetId()))
 		}
-	}
-}
-
-// warnOfRevocations says that a restored agent admits revoked sites and users until its catalog is back.
-func (a *app) warnOfRevocations(saved checkedCatalog) {
-	ofCertificate := func(r *catalogv1.Revocation) bool {
-		return strings.HasPrefix(r.GetId(), "group/") || strings.HasPrefix(r.GetId(), "user/")
-	}
-	if slices.ContainsFunc(saved.Access().GetRevocations(), ofCertificate) {
-		fmt.Fprintln(a.stderr, "Warning: revoked sites and users can connect until the catalog is restored. To keep them out, block\n"+
-			"the agent's port (7400 by default) in the firewall until then.")
 	}
 }
 

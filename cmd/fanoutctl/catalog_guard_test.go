@@ -151,18 +151,6 @@ func TestCatalogRestore_OtherAuthority(t *testing.T) {
 	}
 }
 
-func TestRestore_Revocations(t *testing.T) {
-	revoke := &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{
-		Revocation: &catalogv1.Revocation{Id: "user/bob", At: timestamppb.Now()}}}}
-	for warns, saved := range map[bool][]byte{false: catalogAt(t, "e1", 2), true: catalogAt(t, "e1", 2, revoke)} {
-		p := newPodOf(t, &keeper{has: saved})
-		r := p.exec(p.lose(), "restore", "-", "--dir", p.data)
-		if r.code != exitOK || strings.Contains(r.err, "revoked sites and users can connect") != warns {
-			t.Errorf("with a revocation: %t: %+v", warns, r)
-		}
-	}
-}
-
 func TestSave_LinksAndSpecialFiles(t *testing.T) {
 	server := onSocket(t, &keeper{has: written(t)})
 	link, target := filepath.Join(t.TempDir(), "link"), filepath.Join(t.TempDir(), "target")

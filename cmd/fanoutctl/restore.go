@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -23,33 +24,41 @@ import (
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 func (a *app) restoreCommand() *cobra.Command {
 	var dirs []string
-	var noService, finish bool
+	var noService, finish, fresh bool
 	var finishing finishFlags
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
-		Short: "Restore the configuration and keys of headquarters from a backup",
-		Long: `Put the files of a backup back at their old paths, on a new machine or in a new pod. FILE is from
-"fanoutctl backup", and "-" is stdin. The command needs no agent. It checks the whole backup first,
-never overwrites a file, and writes the configuration last. If it is interrupted, run it again.
+		Short: "Restore headquarters from a backup",
+		Long: `Restore headquarters on a new machine or in a new pod. You can interrupt and repeat each step.
 
-The agent must start alone and publish nothing. So the command removes the other members from
-raft.members, and sets publish.existing to ignore. As root under systemd it also sets up the service
-fanoutd, but does not start it.
+1. Run "fanoutctl restore FILE". FILE is from "fanoutctl backup", and "-" is stdin. The command checks
+   the backup, puts the configuration and the keys at their old paths, and the catalog into dataDir.
+   It overwrites no configuration and no key. It removes the other members from raft.members, and
+   sets publish.existing to ignore. As root under systemd it also sets up the service fanoutd.
+2. Restore the registry if you have a copy, which may be older or newer than FILE. Then start the
+   agent. It loads the catalog, and changes nothing in the registry. Pushes and groups wait.
+3. Apply the settings that have changed since the backup, and run "fanoutctl restore --finish". It
+   shows what the tree knows beyond the backup, asks, and lets the groups follow. No tag moves back
+   there. It refuses while the old headquarters answers.
 
-Afterwards start the agent, and run "fanoutctl catalog restore" with the same FILE. docs/backup.md
-has all steps.`,
+A headquarters that finds its dataDir empty waits for its disk or for a restore. With --fresh it
+starts an empty catalog instead, without policies, roles and revocations. docs/backup.md says more.`,
 		Example: `  fanoutctl restore /backup/headquarters.tar
+  fanoutctl restore --finish
   kubectl -n fanout exec -i hq-0 -- fanoutctl restore - < headquarters.tar`,
 		Args: func(cmd *cobra.Command, given []string) error {
-			if finish {
-				return noArgs(cmd, given)
-			}
-			if finishing.order.DryRun {
+			switch {
+			case finish && fresh:
+				return errors.New("use either --finish or --fresh")
+			case finishing.order.DryRun && !finish:
 				return errors.New("--dry-run needs --finish")
+			case finish || fresh:
+				return noArgs(cmd, given)
 			}
 			return args(1, 1, "one FILE")(cmd, given)
 		},
@@ -58,6 +67,9 @@ has all steps.`,
 			if finish {
 				return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, &finishing) })
 			}
+			if fresh {
+				return a.talk(cmd.Context(), a.startFresh)
+			}
 			return a.restoreFiles(cmd.Context(), args[0], dirs, noService)
 		},
 	}
@@ -65,6 +77,7 @@ has all steps.`,
 		"directory below which files may be written; repeat it for several")
 	cmd.Flags().BoolVar(&noService, "no-service", false, "do not set up a service")
 	cmd.Flags().BoolVar(&finish, "finish", false, "take back what the tree knows beyond the backup, and let the groups follow")
+	cmd.Flags().BoolVar(&fresh, "fresh", false, "start an empty catalog at a headquarters that has lost its data")
 	finishing.add(cmd)
 	return cmd
 }
@@ -92,27 +105,32 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	doc := view.RestoredFiles{
 		SchemaVersion: view.SchemaVersion, Config: file, Written: []string{}, Kept: plan.Kept, Changes: changes,
 		Start: "fanoutd --config " + phrase.ShellQuote(file),
-		Next:  "fanoutctl catalog restore " + phrase.ShellQuote(name),
-	}
-	if name == "-" {
-		doc.Next += " < FILE"
 	}
 	var dataDirs []string
-	if cfg, err := config.Parse(file, archive.Config.Data, os.LookupEnv); err != nil {
-		fmt.Fprintln(a.stderr, "Warning: correct this before you start the agent: "+screen.Clean(err.Error()))
+	cfg, err := config.Parse(file, archive.Config.Data, os.LookupEnv)
+	if err != nil {
+		fmt.Fprintln(a.stderr, "Warning: the catalog is not restored. Correct this before you start the agent: "+screen.Clean(err.Error()))
+		cfg = nil
 	} else {
 		dataDirs = []string{cfg.DataDir, cfg.Registry.Data}
-		hasUsualSocket := cfg.Fabric.Socket == dataSocket || cfg.Fabric.Socket == runSocket
-		if !hasUsualSocket {
-			doc.Next += " --server " + phrase.ShellQuote("unix:"+cfg.Fabric.Socket)
-		}
 	}
+	doc.Next = nextRestoreCommand(cfg, name)
 	if systemd := service.Find(filepath.Dir(file)); systemd != nil && !noService {
 		// The service comes before the files, because its account must exist to own them.
 		if err := prepareService(ctx, systemd, dataDirs); err != nil {
 			return err
 		}
 		doc.Start, _ = systemd.StartCommand()
+	}
+	if cfg != nil { // first, because an agent may start as soon as its configuration exists
+		path, err := archive.PlaceCatalog(cfg, saved)
+		if err != nil {
+			return &advice.Problem{What: "restoring the catalog: " + err.Error(), Err: err,
+				Hint: "Check the disk of " + screen.Clean(cfg.DataDir) + ", and run the command again, as root or as the agent's user."}
+		}
+		if path != "" {
+			doc.Written = append(doc.Written, path)
+		}
 	}
 	for _, f := range plan.Missing {
 		if err := f.Create(); err != nil {
@@ -121,7 +139,6 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		}
 		doc.Written = append(doc.Written, f.Path)
 	}
-	a.warnOfRevocations(saved)
 	if own == nil {
 		return a.print(doc)
 	}
@@ -132,7 +149,31 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 	return a.awaitPod(ctx)
 }
 
-// checkBackupOfPod refuses a backup with which a pod would not start, or would publish before its catalog is back. Nobody
+// nextRestoreCommand returns the command that follows the start of the agent. Without a valid configuration, the data
+// directory is not known, so the catalog must be sent to the agent.
+func nextRestoreCommand(cfg *config.Config, name string) string {
+	switch {
+	case cfg == nil && name == "-":
+		return "fanoutctl catalog restore - < FILE"
+	case cfg == nil:
+		return "fanoutctl catalog restore " + phrase.ShellQuote(name)
+	case cfg.Fabric.Socket == dataSocket || cfg.Fabric.Socket == runSocket:
+		return "fanoutctl restore --finish"
+	}
+	return "fanoutctl restore --finish --server " + phrase.ShellQuote("unix:"+cfg.Fabric.Socket)
+}
+
+// startFresh lets a headquarters that has lost its data do without a restore.
+func (a *app) startFresh(ctx context.Context, c *client.Client) error {
+	if _, err := client.Call(ctx, c.FinishRestore, &adminv1.FinishRestoreRequest{Fresh: true}); err != nil {
+		return err
+	}
+	fmt.Fprintln(a.stderr, "Headquarters has an empty catalog. Apply your policies, roles and revocations again.\n"+
+		"Only then run 'fanoutctl epoch accept' at each group that has the old catalog.")
+	return nil
+}
+
+// checkBackupOfPod refuses a backup with which a pod would not start, or might publish the old tags of its registry. Nobody
 // could remove its files again.
 func checkBackupOfPod(archive *backup.Archive, own *pod.Pod) error {
 	release, err := own.Release()
@@ -144,7 +185,7 @@ func checkBackupOfPod(archive *backup.Archive, own *pod.Pod) error {
 		return err
 	}
 	if publishes {
-		return &advice.Problem{What: "the value config.publish.existing would let this pod publish before its catalog is back",
+		return &advice.Problem{What: "the value config.publish.existing could let this pod take the old tags of its registry for pushes",
 			Hint: "Nothing was changed. Set it to ignore with helm upgrade, and run the command again."}
 	}
 	cfg, err := config.Parse(archive.Config.Path, archive.Config.Data, os.LookupEnv)
@@ -160,22 +201,23 @@ func checkBackupOfPod(archive *backup.Archive, own *pod.Pod) error {
 
 const useAnotherBackup = "Nothing was changed. Use another backup."
 
-// readBackup reads a backup to its end, so that a damaged one is noticed before anything is written.
-func (a *app) readBackup(name string) (*backup.Archive, checkedCatalog, error) {
-	var saved checkedCatalog
+// readBackup reads a backup to its end, so that a damaged one is noticed before anything is written. It also returns the
+// saved catalog.
+func (a *app) readBackup(name string) (*backup.Archive, []byte, error) {
 	in, err := a.openBackup(name)
 	if err != nil {
-		return nil, saved, err
+		return nil, nil, err
 	}
 	defer in.Close()
+	var saved bytes.Buffer
 	archive, err := backup.Read(in)
 	if err == nil {
-		saved, err = checkCatalog(archive.Catalog)
+		_, err = checkCatalog(io.TeeReader(archive.Catalog, &saved))
 	}
 	if err != nil {
-		return nil, saved, &advice.Problem{What: inputName(name) + ": " + err.Error(), Hint: useAnotherBackup, Err: err}
+		return nil, nil, &advice.Problem{What: inputName(name) + ": " + err.Error(), Hint: useAnotherBackup, Err: err}
 	}
-	return archive, saved, nil
+	return archive, saved.Bytes(), nil
 }
 
 // openBackup opens a backup or a saved catalog. "-" is stdin.

@@ -66,12 +66,15 @@ func (a *app) awaitAnswers(ctx context.Context, c *client.Client) (*treev1.Recov
 	for first := true; ; first = false {
 		r, err := client.Call(ctx, c.FinishRestore, &adminv1.FinishRestoreRequest{Order: &treev1.RecoveryOrder{DryRun: true}})
 		report := r.GetReport()
+		if r.GetLoading() { // the time of the groups begins after that
+			deadline = time.Now().Add(answerTime)
+		}
 		moreMayCome := len(report.GetMissing()) > 0 && !report.GetFinished() && report.GetFormer() == ""
-		if !moreMayCome || time.Now().After(deadline) {
+		if !r.GetLoading() && !moreMayCome || time.Now().After(deadline) {
 			return report, err
 		}
 		if first {
-			fmt.Fprintln(a.stderr, "Waiting for the groups to answer.")
+			fmt.Fprintln(a.stderr, "Waiting for the backup to load, and for the groups to answer.")
 		}
 		if !wait.Sleep(ctx, time.Second) {
 			return nil, context.Cause(ctx)

@@ -109,6 +109,10 @@ func TestRestore_InAPod(t *testing.T) {
 	if r.code != exitOK || !strings.Contains(r.out, "restored "+p.file("fanoutd.yaml")+"\nkept "+p.secret) {
 		t.Fatalf("the configuration must be the last file, and the secret stay: %+v", r)
 	}
+	placed, err := os.ReadFile(filepath.Join(p.data, "restore.catalog"))
+	if !bytes.Equal(placed, p.catalog) || !strings.Contains(r.out, "restore --finish") {
+		t.Errorf("dataDir has a catalog of %d bytes (%v): %+v", len(placed), err, r)
+	}
 	text, err := os.ReadFile(p.file("fanoutd.yaml"))
 	p.must(err)
 	cfg, err := config.Check("fanoutd.yaml", text, os.LookupEnv, config.Readable)

@@ -13,7 +13,7 @@ type RestoredFiles struct {
 	Kept []string `json:"kept,omitempty"`
 	// Changes say how the configuration differs from that in the backup.
 	Changes []string `json:"changes,omitempty"`
-	// Start is the command that starts the agent, and Next the one that restores the catalog after that.
+	// Start is the command that starts the agent, and Next the one that finishes the restore after that.
 	Start string `json:"start"`
 	Next  string `json:"next"`
 }
@@ -33,10 +33,9 @@ func (r RestoredFiles) Text(Style) string {
 	for _, change := range r.Changes {
 		b.WriteString(Clean(change) + "\n")
 	}
-	b.WriteString("\nLet nobody push until the catalog is restored.")
 	if r.Start != "" { // a pod starts it by itself
-		b.WriteString(" Start the agent:\n  " + Clean(r.Start))
+		b.WriteString("\nRestore the registry, if you have a copy. Then start the agent:\n  " + Clean(r.Start))
 	}
-	b.WriteString("\nThen restore the catalog from the same backup:\n  " + Clean(r.Next) + "\n")
+	b.WriteString("\nWhen the agent runs, finish the restore:\n  " + Clean(r.Next) + "\n")
 	return b.String()
 }

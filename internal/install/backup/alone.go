@@ -19,7 +19,7 @@ var (
 )
 
 // StartAlone changes the configuration so that its agent can start a new headquarters: it does not wait for the other
-// members, and publishes nothing before the catalog is restored. It returns a sentence for each change. A file that needs
+// members, and takes no old tag of the registry for a push. It returns a sentence for each change. A file that needs
 // none stays exactly as it is.
 func (a *Archive) StartAlone() (changes []string, err error) {
 	text, flaw := textfile.Decode(a.Config.Data)
@@ -42,7 +42,7 @@ func (a *Archive) StartAlone() (changes []string, err error) {
 	}
 	if existing := valueOf(valueOf(top, "publish"), "existing"); existing.Value != "" && existing.Value != "ignore" {
 		existing.SetString("ignore")
-		changes = append(changes, "publish.existing was set to ignore, so that nothing is published before the catalog is restored.")
+		changes = append(changes, "publish.existing was set to ignore, so that the old tags of the registry are not taken for pushes.")
 	}
 	if len(changes) == 0 {
 		return nil, nil

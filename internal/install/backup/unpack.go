@@ -13,6 +13,8 @@ import (
 
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/pkg/config"
 )
 
 // Plan says what happens to each file of a backup on this machine. It leaves out those that are there already.
@@ -66,6 +68,32 @@ func (f File) Create() error {
 		return err
 	}
 	return f.owner.give(f.Path)
+}
+
+// PlaceCatalog puts a saved catalog where the agent of a configuration restores it by itself, in place of an earlier one. It
+// returns the path, or "" if the same catalog was there already.
+func (a *Archive) PlaceCatalog(cfg *config.Config, saved []byte) (string, error) {
+	agent := a.Config.owner
+	for _, f := range a.Files {
+		if f.Path == cfg.TLS.Key { // the configuration may belong to root
+			agent = f.owner
+		}
+	}
+	if err := agent.makeDir(filepath.Dir(filepath.Clean(cfg.DataDir))); err != nil {
+		return "", err
+	}
+	err := os.Mkdir(cfg.DataDir, 0o750)
+	if err == nil {
+		err = agent.give(cfg.DataDir)
+	}
+	if err != nil && !errors.Is(err, fs.ErrExist) {
+		return "", err
+	}
+	path := filepath.Join(cfg.DataDir, recovery.CatalogFile)
+	if there, err := os.ReadFile(path); err == nil && bytes.Equal(there, saved) {
+		return "", nil
+	}
+	return path, atomicfile.Replace(path, saved, 0o600) // it gets the owner of the directory
 }
 
 // owner is the account to which a file belonged.
