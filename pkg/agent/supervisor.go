@@ -18,7 +18,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/wait"
-	"github.com/fanout-io/fanout/pkg/agent/internal/api/standby"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/stopgap"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/datadir"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
@@ -112,7 +112,7 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	if cfg.Registry.Type == "embedded" {
 		g.Go(func() error { return s.runRegistry(ctx) })
 	}
-	reporter := &standby.Reporter{Config: cfg, Env: s.opts.Env, Identity: s.identity, Problem: s.toReport,
+	reporter := &stopgap.Reporter{Config: cfg, Env: s.opts.Env, Identity: s.identity, Problem: s.toReport,
 		Parents: s.parents}
 	g.Go(func() error { reporter.Run(ctx); return nil })
 	g.Go(func() error { return s.runAgents(ctx) })
@@ -140,14 +140,14 @@ func (s *Supervisor) runRegistry(ctx context.Context) error {
 
 // runAgents starts one agent after another, as long as the machine is the reason why they end.
 func (s *Supervisor) runAgents(ctx context.Context) error {
-	stopStandby := func() {}
-	defer func() { stopStandby() }()
+	endStopgap := func() {}
+	defer func() { endStopgap() }()
 	for pause, standing := time.Second, false; ; pause = min(2*pause, maxStartPause) {
 		cfg, began := s.config.Load(), time.Now()
 		a, err := s.open(cfg)
 		took := time.Since(began)
 		if err == nil {
-			stopStandby()
+			endStopgap()
 			standing = false
 			s.agent.Store(a)
 			err = a.run(ctx, s.setServing)
@@ -160,7 +160,7 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 		if fault == nil {
 			return err
 		}
-		t := standby.Explain(cfg, fault)
+		t := stopgap.Explain(cfg, fault)
 		before := s.problem.Swap(t)
 		switch {
 		case datadir.Unusable(fault):
@@ -170,11 +170,11 @@ func (s *Supervisor) runAgents(ctx context.Context) error {
 			s.logger.Error("the agent can't start, and tries again", "reason", t.GetSummary(), "error", fault, "to_do", t.GetMend())
 		}
 		if !standing {
-			stop, err := s.startStandby(cfg)
+			stop, err := s.startStopgap(cfg)
 			if err != nil {
 				return err
 			}
-			stopStandby, standing = stop, true
+			endStopgap, standing = stop, true
 		}
 		s.setServing()
 		if datadir.Unusable(fault) { // another start could come while a person has moved only half of the data
@@ -214,7 +214,7 @@ func (s *Supervisor) repairAndOpen(cfg *config.Config) (a *Agent, err error) {
 	return a, a.open(incarnation)
 }
 
-func (s *Supervisor) startStandby(cfg *config.Config) (stop func(), err error) {
+func (s *Supervisor) startStopgap(cfg *config.Config) (stop func(), err error) {
 	cert, err := setup.LoadHTTPCert(cfg)
 	if err != nil {
 		return nil, err
@@ -230,11 +230,11 @@ func (s *Supervisor) startStandby(cfg *config.Config) (stop func(), err error) {
 	if err != nil {
 		s.logger.Debug("the socket can't be opened", "error", err)
 	}
-	server := &standby.Server{Config: cfg, Problem: s.problem.Load}
+	server := &stopgap.Server{Config: cfg, Problem: s.problem.Load}
 	return server.Start(web, socket, s.embedded.withReadiness(server)), nil
 }
 
-// parents is standby.Reporter.Parents.
+// parents is stopgap.Reporter.Parents.
 func (s *Supervisor) parents() []string {
 	if a := s.Agent(); a != nil {
 		return a.Node.Above().InOrder()
@@ -243,7 +243,7 @@ func (s *Supervisor) parents() []string {
 	return above
 }
 
-// toReport is standby.Reporter.Problem.
+// toReport is stopgap.Reporter.Problem.
 func (s *Supervisor) toReport() (_ *treev1.Trouble, members []string) {
 	a := s.Agent()
 	if a == nil {
@@ -254,5 +254,5 @@ func (s *Supervisor) toReport() (_ *treev1.Trouble, members []string) {
 	if err == nil {
 		return nil, nil
 	}
-	return standby.Explain(a.Config, err), a.member.OtherAddresses()
+	return stopgap.Explain(a.Config, err), a.member.OtherAddresses()
 }

@@ -57,7 +57,7 @@ var agentLayers = []string{
 	"replicate/keeper replicate/sweep status/overview",
 	"status/report status/diagnose status/episodes replicate/seed",
 	"rollout/promotion retention/pins",
-	"api/admin api/standby",
+	"api/admin api/stopgap",
 	"api/readers",
 }
 

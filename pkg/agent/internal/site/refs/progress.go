@@ -180,7 +180,7 @@ func (t *Table) Retain(snap *catalog.Snapshot) {
 	t.editAll(func(ref catalog.Ref, e *entry) {
 		if _, ok := snap.Get(ref); !ok {
 			e.interrupt()
-			e.pending, e.ahead, e.lacking, e.standby, e.dispute = nil, 0, nil, nil, nil
+			e.pending, e.ahead, e.lacking, e.delegated, e.dispute = nil, 0, nil, nil, nil
 		}
 	})
 }

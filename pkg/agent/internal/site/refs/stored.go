@@ -218,7 +218,7 @@ func (t *Table) setBase(wanted *catalogv1.Record, st store.RefState) error {
 		return err
 	}
 	t.Written.Set()
-	t.edit(catalog.RefOf(wanted), func(e *entry) { e.standby, e.dispute = nil, nil })
+	t.edit(catalog.RefOf(wanted), func(e *entry) { e.delegated, e.dispute = nil, nil })
 	return nil
 }
 

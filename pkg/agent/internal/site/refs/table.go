@@ -105,12 +105,12 @@ type entry struct {
 	running  *running           // the delivery in progress
 	putting  bool               // it puts the tag just now
 
-	ahead    uint64 // the revision whose content is all here, whatever the tag shows
-	repair   uint64 // the number of the last loss that is not repaired
-	lacking  *lackingLayers
-	unserved *unserved
-	dispute  *dispute
-	standby  *standby
+	ahead     uint64 // the revision whose content is all here, whatever the tag shows
+	repair    uint64 // the number of the last loss that is not repaired
+	lacking   *lackingLayers
+	unserved  *unserved
+	dispute   *dispute
+	delegated *delegated
 
 	// These notes may be dropped at any time.
 	seen       *seenRecord

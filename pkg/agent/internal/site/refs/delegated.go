@@ -12,8 +12,8 @@ import (
 // takeOverAfter is how long the others wait while the member that delivers a ref makes no progress.
 const takeOverAfter = 20 * time.Second
 
-// standby is what this site knows of a ref for which another member works.
-type standby struct {
+// delegated is what this site knows of a ref for which another member works.
+type delegated struct {
 	revision uint64
 	who      string    // delivers
 	movedAt  time.Time // when it last made progress
@@ -25,14 +25,14 @@ type standby struct {
 // It calls progress to learn how far that member is, at most once in takeOverAfter. If that has not changed,
 // this site takes over, until there is another revision or another member that delivers.
 func (t *Table) LeavesTo(ref catalog.Ref, revision uint64, who string, progress func() string) bool {
-	s := standby{revision: revision, who: who, movedAt: time.Now()}
-	if last := t.get(ref).standby; last != nil && last.revision == revision && last.who == who {
+	s := delegated{revision: revision, who: who, movedAt: time.Now()}
+	if last := t.get(ref).delegated; last != nil && last.revision == revision && last.who == who {
 		s = *last
 	}
 	if !s.took && time.Since(s.movedAt) >= takeOverAfter {
 		now := progress()
 		s.took, s.progress, s.movedAt = now == "" || now == s.progress, now, time.Now()
 	}
-	t.edit(ref, func(e *entry) { e.standby = &s })
+	t.edit(ref, func(e *entry) { e.delegated = &s })
 	return !s.took
 }

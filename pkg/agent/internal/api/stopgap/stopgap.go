@@ -1,5 +1,5 @@
-// Package standby speaks for an agent that can't use its disk or its data: to people on its machine, and to other agents.
-package standby
+// Package stopgap speaks for an agent that can't use its disk or its data: to people on its machine, and to other agents.
+package stopgap
 
 import (
 	"context"
