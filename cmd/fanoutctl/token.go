@@ -37,7 +37,7 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 	var helm helmLine
 	req := &adminv1.CreateTokenRequest{}
 	cmd := &cobra.Command{
-		Use:   "create (--group GROUP --site SITE | --user USER)",
+		Use:   "create (--group GROUP --site SITE | --standby --site SITE | --user USER)",
 		Short: "Print the command with which a new site or user joins",
 		Long: `Print one line to run on the machine of the new site. The token in it works once, and only for this site.
 The group may be new. If it exists, the site becomes another member of it.
@@ -50,6 +50,9 @@ nobody can push without a login. A host that another site has is refused.
 With --helm, the line is for a Kubernetes cluster, where each pod is a site. With --image it installs a release
 of one pod. Without it, it adds a pod to that release, or lets one join again.
 
+With --standby, the site keeps a copy of the catalog and of the keys of headquarters at another place, and can
+replace it: see docs/standby.md.
+
 With --user, the line gives a person or a pipeline a certificate. Only an admin of headquarters can create it.
 The access file decides which roles the user has.`,
 		Example: `  fanoutctl token create --group hq/guangdong --site gd-a --registry-host gd.example.com
@@ -60,7 +63,9 @@ The access file decides which roles the user has.`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		PreRun: func(cmd *cobra.Command, _ []string) {
-			if req.User == "" {
+			if req.Standby {
+				require(cmd, "site")
+			} else if req.User == "" {
 				require(cmd, "group", "site")
 			}
 		},
@@ -91,6 +96,10 @@ The access file decides which roles the user has.`,
 	cmd.Flags().StringVar(&req.User, "user", "", "name of a person or a pipeline, instead of a site")
 	cmd.Flags().Var(&certTTL, "cert-ttl", "how long the user's certificate is valid (default 90d)")
 	helm.flags(cmd.Flags())
+	cmd.Flags().BoolVar(&req.Standby, "standby", false, "make the site a standby, which gets the keys of headquarters")
+	for _, other := range []string{"user", "registry-host", "helm"} {
+		cmd.MarkFlagsMutuallyExclusive("standby", other)
+	}
 	a.completeFlag(cmd, "group", a.completeGroups)
 	return cmd
 }
@@ -107,6 +116,9 @@ func (a *app) printNewToken(ctx context.Context, c *client.Client, req *adminv1.
 	r, err := a.createToken(ctx, c, req)
 	if err != nil {
 		return err
+	}
+	if req.Standby && !r.GetToken().GetStandby() {
+		return &advice.Problem{What: "the root of headquarters is too old for --standby", Hint: "Upgrade the agents of headquarters."}
 	}
 	if hosts := r.GetToken().GetRegistryHosts(); len(hosts) > 0 {
 		fmt.Fprintln(a.stderr, screen.Clean("Anybody on the site's network will be able to pull from "+strings.Join(hosts, ", ")+

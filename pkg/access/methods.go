@@ -140,6 +140,7 @@ var Methods = map[string]Method{
 	adminService + "BugReport":      {Agents: Members | Above, Verb: Operate, Reads: true}, // logs name people, as Calls does
 	adminService + "Calls":          {Agents: Members, Verb: Operate, Reads: true},
 	adminService + "SaveCatalog":    {Agents: Members, Verb: Administer, Reads: true},
+	adminService + "CheckStandby":   {Agents: Members, Verb: Administer, Reads: true},
 	adminService + "RestoreCatalog": {Agents: Members, Verb: Administer},
 	adminService + "FinishRestore":  {Agents: Members, Verb: Administer},
 	adminService + "SetBudgets":     {Agents: Members, Verb: Administer},
@@ -184,9 +185,12 @@ func newSiteVerb(request any) Verb {
 	return Operate
 }
 
-// tokenVerb: the token of a user gives all roles of that name.
+// tokenVerb: the token of a user gives all roles of that name, and that of a standby the keys of headquarters.
 func tokenVerb(request any) Verb {
 	if r, ok := request.(interface{ GetUser() string }); ok && r.GetUser() != "" {
+		return Administer
+	}
+	if r, ok := request.(interface{ GetStandby() bool }); ok && r.GetStandby() {
 		return Administer
 	}
 	return newSiteVerb(request)

@@ -87,6 +87,8 @@ type Raft struct {
 	Listen    string            `yaml:"listen"`
 	Advertise string            `yaml:"advertise"`
 	Members   map[string]string `yaml:"members"`
+	// Standby makes a witness of headquarters a member that never votes.
+	Standby bool `yaml:"standby"`
 }
 
 // Fabric configures the gRPC server for child groups, other members and fanoutctl.

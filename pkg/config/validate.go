@@ -183,6 +183,10 @@ func (c *Config) validateTree(v *validator) {
 			v.fail(a.key, "is %q, which member %s on another machine can't connect to; write the HOST:PORT at which the other members can reach this agent", a.addr, other)
 		}
 	}
+	canBeStandby := c.Headquarters() && c.Witness() && len(c.Raft.Members) > 1
+	if c.Raft.Standby && !canBeStandby {
+		v.fail("raft.standby", "is only for a site of headquarters with registry.type none, and with another member in raft.members")
+	}
 	if len(c.Raft.Members) > 7 {
 		v.fail("raft.members", "has %d members; a group can have at most 7", len(c.Raft.Members))
 	}

@@ -73,6 +73,8 @@ type Site struct {
 	fallbackParents []string
 	// Members are the raft addresses of the group's members by name, including this one; nil: it is alone.
 	Members map[string]string
+	// standby says that the site is a standby of headquarters.
+	standby bool
 	// Registry of the site. Without a type, the agent has one of its own.
 	Registry config.Registry
 	// RegistryHosts are the names and IP addresses under which the agent's own registry serves its network. The
@@ -156,16 +158,10 @@ func (s *Site) Config() ([]byte, error) {
 	if err := s.checkHosts(); err != nil {
 		return nil, err
 	}
-	members := s.Members
-	if members == nil {
-		members = map[string]string{s.Name: s.RaftAddress()}
-	}
 	file := func(name string) string { return filepath.Join(s.Dir, name) }
 	fabric := []entry{{"listen", s.listen(s.Ports.fabric())}}
-	raft := []entry{{"listen", s.listen(s.Ports.raft())}}
 	if s.onAll() {
 		fabric = append(fabric, entry{"advertise", s.FabricAddress()})
-		raft = append(raft, entry{"advertise", s.RaftAddress()})
 	}
 	if len(s.Parents) > 0 {
 		fabric = append(fabric, entry{"parents", s.Parents})
@@ -175,7 +171,7 @@ func (s *Site) Config() ([]byte, error) {
 	}
 	doc := []entry{
 		{"site", s.Name}, {"group", s.Group}, {"dataDir", cmp.Or(s.DataDir, defaultDataDir)},
-		{"raft", append(raft, entry{"members", members})}, {"fabric", fabric},
+		{"raft", s.raft()}, {"fabric", fabric},
 	}
 	doc = append(doc, entry{"http", append(s.httpListen(), s.httpHosts()...)})
 	doc = append(doc, entry{"registry", s.registry()}, entry{"tls", []entry{
@@ -230,6 +226,21 @@ func (s *Site) Config() ([]byte, error) {
 		}
 	}
 	return b.Bytes(), nil
+}
+
+func (s *Site) raft() []entry {
+	out := []entry{{"listen", s.listen(s.Ports.raft())}}
+	if s.onAll() {
+		out = append(out, entry{"advertise", s.RaftAddress()})
+	}
+	if s.standby {
+		out = append(out, entry{"standby", true})
+	}
+	members := s.Members
+	if members == nil {
+		members = map[string]string{s.Name: s.RaftAddress()}
+	}
+	return append(out, entry{"members", members})
 }
 
 // onAll reports whether the agent listens on all addresses of its machine, because Host is none of them.

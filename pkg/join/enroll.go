@@ -221,6 +221,10 @@ func (e *Enrollment) write(file string, key crypto.Signer, res *joinv1.JoinRespo
 		}
 	}
 	s.TrustDomain, s.Members, s.Settings = cert.trustDomain, res.GetMembers(), res.GetSettings()
+	s.standby = res.GetStandby()
+	if s.standby && s.Registry.Type == "" {
+		s.Registry.Type = "none"
+	}
 	s.Checks, e.NewMember = res.GetRolloutChecks(), res.GetNewMember()
 	if s.Group == grouppath.Headquarters(s.Group) {
 		s.Authority = filepath.Join(s.Dir, AuthorityDir) // the agent gets it from another member

@@ -27,6 +27,8 @@ func (n *Node) noteCaller(ctx context.Context, h *treev1.RaftHello) {
 	switch {
 	case h.GetGroup() != n.cfg.Group, called != n.cfg.Site:
 		return
+	case h.GetChannel().GetNonvoter() && len(n.cfg.Members) == 1:
+		return // this site was the caller's standby, and has become headquarters
 	case site == "", addr == "", !message.ValidText(site, addr):
 		return
 	case n.memberSite(site), n.Catalog().Member(site).GetRemoved():

@@ -59,7 +59,7 @@ func (l *leadership) requestChecksums() {
 			return
 		case <-tick.C:
 		}
-		if _, voters, err := l.countServers(); err != nil || voters < 2 {
+		if servers, _, err := l.countServers(); err != nil || servers < 2 {
 			continue
 		}
 		if _, err := l.apply(&catalogv1.Command{Actor: actor, Checksum: randomID()}); err != nil &&
@@ -187,7 +187,7 @@ func (l *leadership) majorityChecksums() (most *treev1.Checksums, split string) 
 		}
 		have[site] = c
 	}
-	var others []string
+	others := l.differingStandbys(own)
 	for _, site := range slices.Sorted(maps.Keys(have)) {
 		same := 0
 		for _, c := range have {
@@ -199,14 +199,15 @@ func (l *leadership) majorityChecksums() (most *treev1.Checksums, split string) 
 			return have[site], ""
 		}
 		if len(differing(have[site], own)) > 0 {
-			others = append(others, site)
+			others[site] = have[site]
 		}
 	}
 	if len(others) == 0 {
 		return nil, ""
 	}
+	sites := slices.Sorted(maps.Keys(others))
 	return nil, fmt.Sprintf("the state of %s differs from that of %s at raft index %d (%s), and no majority "+
 		"says which is right",
-		strings.Join(others, ", "), l.n.cfg.Site, own.Index,
-		strings.Join(differing(have[others[0]], own), ", "))
+		strings.Join(sites, ", "), l.n.cfg.Site, own.Index,
+		strings.Join(differing(others[sites[0]], own), ", "))
 }

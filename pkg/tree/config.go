@@ -73,6 +73,8 @@ type Config struct {
 	Parents, FallbackParents []string
 	// RegistryType as in the configuration file. "none" makes this member a witness.
 	RegistryType string
+	// Standby makes a witness of headquarters a member that never votes, and serves no child.
+	Standby bool
 	// RegistryURLs are the addresses under which clients reach the registry. The groups above store them.
 	RegistryURLs []string
 	// Shared is the same non-empty string at all members whose registries share one storage.

@@ -75,12 +75,13 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 	if err != nil {
 		return err
 	}
-	wg.Go(func() { h.watch(n.cfg.Timeouts.silence()) })
+	interval, silence := n.cfg.Timeouts.ofFollower(n.cfg.Standby)
+	wg.Go(func() { h.watch(silence) })
 	wg.Go(func() { n.watchLeader(h, r, site) })
 	wg.Go(func() {
 		var announced *catalogv1.Member
 		var sent *treev1.Checksums
-		n.sendOwnHealth(h.ctx, n.cfg.Timeouts.Settle, func(u *treev1.HealthUpdate) error {
+		n.sendOwnHealth(h.ctx, interval, n.cfg.Timeouts.Settle, func(u *treev1.HealthUpdate) error {
 			req := &treev1.FollowRequest{Health: u}
 			if member := n.member(); !proto.Equal(member, announced) {
 				req.Member, announced = member, member
@@ -106,6 +107,7 @@ func (n *Node) followOnce(ctx context.Context, r *raft.Raft, site, raftAddr stri
 		}
 		h.touch()
 		n.removedByPeer.Store(false)
+		n.lag.note(resp.GetLastIndex(), r.LastIndex())
 		if roster := resp.GetRoster(); roster != nil && !proto.Equal(n.lastRoster.Load(), roster) {
 			if err := checkRoster(roster); err != nil {
 				return err
@@ -189,7 +191,9 @@ func (l *leadership) serveFollower(h *liveStream, stream grpc.BidiStreamingServe
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer func() { h.cancel(err) }() // with the cause, which is sent to the member
-	wg.Go(func() { h.cancel(l.sendRosters(h.ctx, stream)) })
+	_, silence := l.n.cfg.Timeouts.ofFollower(m.GetStandby())
+	h.patience.Store(int64(silence))
+	wg.Go(func() { h.cancel(l.sendRosters(h.ctx, m.GetStandby(), stream)) })
 	for {
 		h.touch()
 		l.table.NoteContact(f.src)
@@ -243,16 +247,27 @@ func (l *leadership) removeFollower(f *follower, site string) {
 
 // sendRosters sends the roster to a follower: after each change, and often enough to show that this root is
 // alive.
-func (l *leadership) sendRosters(ctx context.Context,
+func (l *leadership) sendRosters(ctx context.Context, toStandby bool,
 	stream grpc.BidiStreamingServer[treev1.FollowRequest, treev1.FollowResponse]) error {
 	changed, stop := l.n.rosterChanged.Watch()
 	defer stop()
-	tick := time.NewTicker(l.n.cfg.Timeouts.Stream)
+	interval, _ := l.n.cfg.Timeouts.ofFollower(toStandby)
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
+	var sent *treev1.Roster
 	for {
-		if err := stream.Send(&treev1.FollowResponse{Roster: l.roster.Load()}); err != nil {
+		roster := l.roster.Load()
+		resp := &treev1.FollowResponse{Roster: roster}
+		if toStandby {
+			resp.LastIndex = l.raft.LastIndex()
+			if roster == sent {
+				resp.Roster = nil
+			}
+		}
+		if err := stream.Send(resp); err != nil {
 			return err
 		}
+		sent = roster
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)

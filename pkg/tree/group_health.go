@@ -18,7 +18,7 @@ import (
 // reportSelf adds this site's reports to the group's health.
 func (l *leadership) reportSelf() {
 	s := l.table.Join(l.n.cfg.Group, l.n.cfg.Site)
-	l.n.sendOwnHealth(l.ctx, 0, func(u *treev1.HealthUpdate) error {
+	l.n.sendOwnHealth(l.ctx, l.n.cfg.Timeouts.Stream, 0, func(u *treev1.HealthUpdate) error {
 		l.table.NoteContact(s)
 		_, err := l.table.Merge(s, u)
 		return err
@@ -27,11 +27,11 @@ func (l *leadership) reportSelf() {
 
 // sendOwnHealth calls send with this site's health, and again after each change but not before pause has
 // passed, until ctx ends or send fails.
-func (n *Node) sendOwnHealth(ctx context.Context, settle time.Duration, send func(*treev1.HealthUpdate) error) {
+func (n *Node) sendOwnHealth(ctx context.Context, interval, settle time.Duration, send func(*treev1.HealthUpdate) error) {
 	changed, stop := n.own.Changed.Watch()
 	defer stop()
 	var c health.Cursor
-	tick := time.NewTicker(n.cfg.Timeouts.Stream)
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
 		for more := true; more; {

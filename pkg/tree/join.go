@@ -121,7 +121,8 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 	answers, err := n.askMembers(ctx)
 	maps.Copy(answers, n.askCallers(ctx))
 	n.noteMembers(answers)
-	if r.LastIndex() == 0 {
+	mayFound := r.LastIndex() == 0 && !n.cfg.Standby
+	if mayFound {
 		occupied := false
 		for _, id := range answers {
 			occupied = occupied || !id.GetEmpty()
@@ -164,7 +165,7 @@ func (n *Node) foundOrJoin(ctx context.Context, r *raft.Raft) error {
 		case was != "":
 			return fmt.Errorf("this agent's dataDir has the data of site %s, which was alone in its group: call this site "+
 				"%s again, or stop this agent, move 'raft' and 'store' out of its dataDir, and start it again", was, was)
-		case r.LastIndex() == 0 && len(n.formerVoters()) == 1:
+		case mayFound && len(n.formerVoters()) == 1:
 			errs = append(errs, errors.New("this member lost its raft log while a third member was joining: start all "+
 				"members, and if they elect no root, create the group again"))
 		default:
@@ -270,6 +271,9 @@ func (n *Node) foundGroup(ctx context.Context, r *raft.Raft,
 				return fmt.Errorf("raft.members differs: %s lists %s, %s lists %s: write the same list at "+
 					"all members", site, formatMembers(id.GetFounding()), n.cfg.Site,
 					formatMembers(n.cfg.Members))
+			}
+			if id.GetStandby() {
+				continue // it joins afterwards
 			}
 			incarnation = id.GetIncarnation()
 			if incarnation == "" || strings.ContainsAny(incarnation, "/ |") {

@@ -10,6 +10,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/tree/internal/health"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -38,6 +40,11 @@ func (n *Node) acceptJoin(join *treev1.JoinRequest) error {
 	}
 	if err := l.checkMemberLevel(m); err != nil {
 		return err
+	}
+	if m.GetStandby() && n.Catalog().Level() < recovery.Level { // an older root would give it a vote
+		why, _ := sentence.Fields(sentence.New("standby-level", "%s can't be a standby until all agents of %s are upgraded",
+			m.GetSite(), n.cfg.Group))
+		return refused("%s", why)
 	}
 	l.mu.Lock()
 	l.joins[m.GetSite()] = m // known sites only, so bounded by the number of members
@@ -146,7 +153,7 @@ func (l *leadership) promote() error {
 		return err
 	}
 	for _, s := range future.Configuration().Servers {
-		if s.Suffrage == raft.Voter || !l.hasLog(l.ctx, s, max(l.raft.LastIndex(), catchUp)-catchUp) {
+		if s.Suffrage == raft.Voter || l.n.isStandby(s.ID) || !l.hasLog(l.ctx, s, max(l.raft.LastIndex(), catchUp)-catchUp) {
 			continue
 		}
 		if err := l.raft.AddVoter(s.ID, s.Address, future.Index(), l.n.cfg.Timeouts.Call).Error(); err != nil {
@@ -157,9 +164,13 @@ func (l *leadership) promote() error {
 	return nil
 }
 
-// hasLog reports whether a server answers, and has the raft log up to an index.
+// hasLog reports whether a server answers, and has the raft log up to an index. The log of a standby does
+// not count. It says itself that it is one, since the catalog learns that only after it has joined.
 func (l *leadership) hasLog(ctx context.Context, s raft.Server, index uint64) bool {
 	site, incarnation := splitID(s.ID)
 	id, err := l.n.identifyAt(ctx, l.n.addressOf(s), site)
+	if id.GetStandby() {
+		return false
+	}
 	return err == nil && id.GetIncarnation() == incarnation && !id.GetEmpty() && id.GetLastIndex() >= index
 }

@@ -75,6 +75,7 @@ type Node struct {
 	book       addressBook
 	known      *known.Book
 	callers    callers
+	lag        standbyLag
 
 	raft atomic.Pointer[raft.Raft] // while Run runs
 	// caughtUp caches a true result of CaughtUp.
@@ -192,6 +193,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	n.lastIndexAtStart = r.LastIndex()
 	n.raft.Store(r)
 	err = n.live(ctx, r, stores.disk)
+	listener.closeNonvoters()
 	n.raft.Store(nil)
 	// When Shutdown returns, raft's goroutines have ended and its files are closed.
 	if e := r.Shutdown().Error(); e != nil {

@@ -130,7 +130,11 @@ func (n *Node) startRaft(s *raftStores, layer raft.StreamLayer) (*raft.Raft, err
 	conf := raft.DefaultConfig()
 	conf.LocalID = n.id
 	conf.HeartbeatTimeout = n.cfg.Timeouts.Heartbeat
-	conf.ElectionTimeout = max(n.cfg.Timeouts.Election, n.cfg.Timeouts.Heartbeat)
+	interval, silence := n.cfg.Timeouts.ofFollower(true)
+	if n.cfg.Standby {
+		conf.HeartbeatTimeout = max(conf.HeartbeatTimeout, silence)
+	}
+	conf.ElectionTimeout = max(n.cfg.Timeouts.Election, conf.HeartbeatTimeout)
 	conf.LeaderLeaseTimeout = n.cfg.Timeouts.Lease
 	conf.CommitTimeout = min(conf.CommitTimeout, n.cfg.Timeouts.Heartbeat/2)
 	conf.Logger = logger
@@ -147,6 +151,7 @@ func (n *Node) startRaft(s *raftStores, layer raft.StreamLayer) (*raft.Raft, err
 		Stream: layer, MaxPool: raftPool, Timeout: n.cfg.Timeouts.Call, Logger: logger,
 		MsgpackUseNewTimeFormat: true, MaxRPCsInFlight: inFlight,
 	}), n.isStalled)
+	trans.Rest(interval, n.isStandby)
 	n.campaign = trans.Campaign
 	r, err := raft.NewRaft(conf, n.fsm, cache, s.disk, raftio.IndexedSnapshots{SnapshotStore: s.snaps}, trans)
 	if err != nil {

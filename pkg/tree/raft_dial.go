@@ -28,12 +28,16 @@ func (l *raftListener) Dial(address raft.ServerAddress, timeout time.Duration) (
 	addr = l.n.book.address(id, addr)
 	site, _ := splitID(id)
 	hello := l.n.hello()
-	hello.Purpose = &treev1.RaftHello_Channel{Channel: &treev1.RaftChannel{To: string(id)}}
+	nonvoter := l.n.isNonvoter(id)
+	hello.Purpose = &treev1.RaftHello_Channel{Channel: &treev1.RaftChannel{To: string(id), Nonvoter: nonvoter}}
 	conn, err := l.n.dialRaft(ctx, addr, site, hello)
 	if err != nil {
 		return nil, err
 	}
 	_ = conn.SetDeadline(time.Time{}) // raft sets its own deadlines
+	if nonvoter {
+		conn = &raftio.SlowConn{Conn: conn, IsSlow: func() bool { return l.n.isStandby(id) }}
+	}
 	tracked := l.track(conn)
 	if tracked == nil {
 		return nil, net.ErrClosed

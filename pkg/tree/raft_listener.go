@@ -266,7 +266,7 @@ func (a advertised) String() string  { return string(a) }
 func (n *Node) identity() *treev1.IdentifyResponse {
 	id := &treev1.IdentifyResponse{
 		Site: n.cfg.Site, Group: n.cfg.Group, Incarnation: n.cfg.Incarnation, Founding: n.cfg.Members,
-		FabricAddress: n.cfg.FabricAdvertise, Run: n.run,
+		FabricAddress: n.cfg.FabricAdvertise, Run: n.run, Standby: n.cfg.Standby,
 	}
 	if r := n.raft.Load(); r != nil {
 		id.LastIndex = r.LastIndex()

@@ -81,8 +81,9 @@ func (n *Node) relayToRoot(ctx context.Context, dial dialFunc, group, site strin
 }
 
 // otherRootAddr returns the fabric address of the root; "" if it is not known, or if raft has elected this member.
+// A standby leads no child to the root.
 func (n *Node) otherRootAddr() string {
-	if site, _ := n.rootSite(); site == n.cfg.Site {
+	if site, _ := n.rootSite(); site == n.cfg.Site || n.cfg.Standby {
 		return ""
 	}
 	return n.rootAddr()

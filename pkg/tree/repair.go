@@ -43,7 +43,7 @@ type storedServers struct {
 // canReplaceLog reports whether the other members or the parent have all that the log had.
 func (s storedServers) canReplaceLog(cfg *Config) bool {
 	switch {
-	case s.New, len(s.Others) > 1:
+	case s.New, cfg.Standby, len(s.Others) > 1:
 		return true
 	case s.ID == "" && cfg.RaftListen != "": // more members may have joined
 		return len(cfg.Members) > 2
@@ -119,11 +119,11 @@ func (n *Node) isGrowing(otherVoters map[string]string) bool {
 	for _, m := range n.Catalog().Members() {
 		hasJoined := m.Incarnation != "" && !m.Removed
 		hasVote := m.Site == n.cfg.Site || otherVoters[m.Site] != ""
-		if hasJoined && !hasVote {
+		if hasJoined && !hasVote && !m.Standby {
 			return true
 		}
 	}
-	return slices.ContainsFunc(n.Servers(), func(s Server) bool { return !s.Voter })
+	return slices.ContainsFunc(n.Servers(), func(s Server) bool { return !s.Voter && !n.isStandby(raft.ServerID(s.ID)) })
 }
 
 // formerVoters returns the other voters from before the start, until this member has caught up.

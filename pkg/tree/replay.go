@@ -25,15 +25,18 @@ func (n *Node) CaughtUp() bool {
 	}
 	// Raft uses a configuration as soon as it is in the log, which may be long before the entries ahead of it are applied.
 	applied := n.fsm.configuration.Load()
-	if applied == nil || !n.hasVoteIn(*applied) || !n.hasVoteIn(r.GetConfiguration().Configuration()) {
+	if applied == nil || !n.hasPlaceIn(*applied) || !n.hasPlaceIn(r.GetConfiguration().Configuration()) {
 		return false
 	}
 	n.caughtUp.Store(true)
 	return true
 }
 
-func (n *Node) hasVoteIn(conf raft.Configuration) bool {
-	return slices.ContainsFunc(conf.Servers, func(s raft.Server) bool { return s.ID == n.id && s.Suffrage == raft.Voter })
+// hasPlaceIn reports whether this member has its vote in a configuration. A standby only needs to be listed.
+func (n *Node) hasPlaceIn(conf raft.Configuration) bool {
+	return slices.ContainsFunc(conf.Servers, func(s raft.Server) bool {
+		return s.ID == n.id && (s.Suffrage == raft.Voter || n.cfg.Standby)
+	})
 }
 
 // LogRead reports whether this member has applied what its log contained when Run began. Until then its
@@ -67,7 +70,7 @@ func (n *Node) LogRead() bool {
 // not act on the result.
 func (n *Node) CatalogToSave() (*catalog.Snapshot, error) {
 	r, disk := n.raft.Load(), n.disk.Load()
-	followsLeader := n.LogRead() && n.Roster().Root != ""
+	followsLeader := n.LogRead() && n.Roster().Root != "" && !n.cfg.Standby // which notices the loss of its leader late
 	snap, applied := n.fsm.snapshotWithIndex()
 	if r == nil || disk == nil || followsLeader {
 		return snap, nil

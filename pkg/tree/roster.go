@@ -193,7 +193,7 @@ func (l *leadership) makeRoster() *treev1.Roster {
 	r := &treev1.Roster{Parent: l.attach.parent(), Parents: l.attach.parents(), Head: l.head(),
 		CutOff: l.attach.currentCutOff(), Unpublished: l.unpublishedAtHeadquarters(), Trust: n.trust.current()}
 	r.KnownParents, r.KnownFallbacks = n.routesTo(known.Parent), n.routesTo(known.Fallback)
-	connected := l.connected()
+	connected := slices.DeleteFunc(l.connected(), (*catalogv1.Member).GetStandby)
 	relays := onlyWitnesses(connected) && onlyWitnesses(n.Catalog().Members())
 	var working, failing []*treev1.ParentMember
 	var substitutes []string
@@ -267,7 +267,7 @@ func (l *leadership) connected() []*catalogv1.Member {
 func (n *Node) member() *catalogv1.Member {
 	return &catalogv1.Member{
 		Site: n.cfg.Site, Incarnation: n.cfg.Incarnation, RaftAddress: n.cfg.RaftAdvertise,
-		FabricAddress: n.cfg.FabricAdvertise, RegistryType: n.cfg.RegistryType,
+		FabricAddress: n.cfg.FabricAdvertise, RegistryType: n.cfg.RegistryType, Standby: n.cfg.Standby,
 		Shared: n.sharedName(), Level: n.level, RegistryUrls: n.cfg.RegistryURLs, ExternalUrl: n.knownExternalURL(),
 	}
 }

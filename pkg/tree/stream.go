@@ -45,6 +45,9 @@ func (s *service) Identify(ctx context.Context, _ *treev1.IdentifyRequest) (*tre
 	if isReplaced {
 		own.Epoch = new("")
 	}
+	if s.n.cfg.Standby {
+		own.Root = "" // it does not answer for headquarters
+	}
 	caller, secure := identity.PeerID(ctx)
 	switch {
 	case !secure || caller.IsSite() && caller.Group == own.GetGroup():
@@ -69,6 +72,8 @@ type liveStream struct {
 	busy atomic.Bool
 	// call is the context of the gRPC call, which leads to its connection.
 	call context.Context
+	// patience is a duration. It extends the silence that watch allows, when the peer turns out to be distant.
+	patience atomic.Int64
 }
 
 func newLiveStream(ctx context.Context) *liveStream {
@@ -99,7 +104,7 @@ func (h *liveStream) watch(silence time.Duration) {
 		case <-h.ctx.Done():
 			return
 		case <-tick.C:
-			if quiet := h.quiet(); quiet > silence {
+			if quiet := h.quiet(); quiet > max(silence, time.Duration(h.patience.Load())) {
 				h.cancel(fmt.Errorf("%w: %s", errSilent, quiet.Round(time.Millisecond)))
 				return
 			}

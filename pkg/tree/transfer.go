@@ -37,6 +37,8 @@ func (n *Node) Lead(ctx context.Context, site string) (string, error) {
 		return "", refused("site %s was added to group %s, but its agent has not joined yet", site, n.cfg.Group)
 	case i < 0:
 		return "", notMember(site, n.cfg.Group)
+	case n.isStandby(conf[i].ID):
+		return "", refused("site %s is a standby, which never leads: see docs/standby.md", site)
 	case conf[i].Suffrage != raft.Voter:
 		return "", refused("site %s has no vote yet: it gets one when it has caught up", site)
 	case l.isWitness(site) && l.anyRegistry():
@@ -183,7 +185,7 @@ func (l *leadership) transferFromWitness() {
 
 // transferLeadershipOnStop spares the group an election when its root stops.
 func (n *Node) transferLeadershipOnStop(r *raft.Raft) {
-	if r.State() != raft.Leader || len(n.Servers()) < 2 {
+	if r.State() != raft.Leader || n.countVoters() < 2 {
 		return
 	}
 	// Raft answers within its election timeout.

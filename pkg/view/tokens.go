@@ -31,6 +31,9 @@ func NewTokenOf(r *adminv1.CreateTokenResponse, token string) NewToken {
 	if t.GetUser() != "" {
 		program, who = "fanoutctl", []string{"--user", t.GetUser()}
 	}
+	if t.GetStandby() {
+		who = append(who, "--registry", "none")
+	}
 	for _, host := range t.GetRegistryHosts() {
 		who = append(who, "--registry-host", host)
 	}

@@ -247,7 +247,9 @@ func (p Picture) memberRow(at placed, m Member) []cell {
 	if m.Site == g.Carrier && g.Carrier != g.Root {
 		name += " (carrier)"
 	}
-	if m.RegistryType == "none" && states.Site(m.State) != states.Witness {
+	if m.Standby {
+		name += " (standby)"
+	} else if m.RegistryType == "none" && states.Site(m.State) != states.Witness {
 		name += " (witness)"
 	}
 	lag := ""

@@ -139,6 +139,8 @@ type Member struct {
 	// TakenOverRepositories are the patterns of the rules in TakenOver; absent from older agents. The pointer keeps
 	// Member comparable.
 	TakenOverRepositories *[]string `json:"takenOverRepositories,omitempty"`
+	// Standby means that the site is a standby of headquarters.
+	Standby bool `json:"standby,omitempty"`
 }
 
 // OtherCause is one of Member.OtherCauses. Cause is the exact one.
@@ -202,6 +204,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 				Cause: m.GetTrouble().GetCause(), ExactCause: m.GetTrouble().GetExactCause(),
 				Mend: m.GetTrouble().GetMend(), Error: m.GetTrouble().GetError(),
 				Platforms: strings.Join(m.GetPlatforms(), ", "), RegistryOpen: m.GetRegistryOpen(),
+				Standby:            m.GetStandby(),
 				SharesRegistryWith: strings.Join(m.GetSharesRegistryWith(), ", "),
 				RegistryOpenSince:  moment(m.GetRegistryOpenSince()),
 				Faults:             strings.Join(m.GetFaults(), "\n"),

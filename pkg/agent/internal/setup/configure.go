@@ -17,7 +17,7 @@ import (
 func ConfiguredTree(c *config.Config) tree.Config {
 	return tree.Config{
 		Site: c.Site, Group: c.Group, DataDir: c.DataDir, PeersDir: peersDir(c),
-		RaftListen: c.Raft.Listen, RaftAdvertise: c.Raft.Advertise, Members: c.Raft.Members,
+		RaftListen: c.Raft.Listen, RaftAdvertise: c.Raft.Advertise, Members: c.Raft.Members, Standby: c.Raft.Standby,
 		FabricAdvertise: c.Fabric.Advertise, Parents: c.Fabric.Parents, FallbackParents: c.Fabric.FallbackParents,
 		RegistryType: c.Registry.Type, Settings: desired.Settings(c),
 	}

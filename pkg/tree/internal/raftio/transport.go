@@ -13,6 +13,7 @@ import (
 type transport struct {
 	*raft.NetworkTransport
 	silent func() bool
+	rest   *resting // nil: every message is sent
 	rpcs   chan raft.RPC
 	closed chan struct{}
 	once   sync.Once
@@ -88,7 +89,11 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	if t.silent() {
 		return ErrStalled
 	}
-	return t.NetworkTransport.AppendEntries(id, addressOf(id, target), args, resp)
+	send := func() error { return t.NetworkTransport.AppendEntries(id, addressOf(id, target), args, resp) }
+	if t.rest != nil && len(args.Entries) == 0 && t.rest.applies(id) {
+		return t.rest.sendIfDue(id, args, resp, send)
+	}
+	return send()
 }
 
 func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest,

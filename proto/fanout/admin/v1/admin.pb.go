@@ -1730,7 +1730,9 @@ type TreeMember struct {
 	// read_only means that the registry accepts no pushes.
 	ReadOnly bool `protobuf:"varint,190,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// catching_up is as in SiteHealth.
-	CatchingUp    bool `protobuf:"varint,191,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
+	CatchingUp bool `protobuf:"varint,191,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
+	// standby means that the site is a standby of headquarters.
+	Standby       bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2041,6 +2043,13 @@ func (x *TreeMember) GetReadOnly() bool {
 func (x *TreeMember) GetCatchingUp() bool {
 	if x != nil {
 		return x.CatchingUp
+	}
+	return false
+}
+
+func (x *TreeMember) GetStandby() bool {
+	if x != nil {
+		return x.Standby
 	}
 	return false
 }
@@ -4840,7 +4849,7 @@ type MemberInfo struct {
 	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
 	// id of its raft server, which consists of site and incarnation.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	// role is root or follower. Empty if the site has not joined yet.
+	// role is root, follower or standby. Empty if the site has not joined yet.
 	Role string `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
 	// voter means that the member has a vote.
 	Voter bool `protobuf:"varint,4,opt,name=voter,proto3" json:"voter,omitempty"`
@@ -11762,7 +11771,9 @@ type CreateTokenRequest struct {
 	// certificate_lifetime is how long the user's certificate is valid; 90 days if it is absent.
 	CertificateLifetime *durationpb.Duration `protobuf:"bytes,7,opt,name=certificate_lifetime,json=certificateLifetime,proto3" json:"certificate_lifetime,omitempty"`
 	// share_hosts allows registry_hosts that other members of the group have, because a load balancer is in front of them.
-	ShareHosts    bool `protobuf:"varint,8,opt,name=share_hosts,json=shareHosts,proto3" json:"share_hosts,omitempty"`
+	ShareHosts bool `protobuf:"varint,8,opt,name=share_hosts,json=shareHosts,proto3" json:"share_hosts,omitempty"`
+	// standby asks for the token of a standby. Then group must be headquarters, or empty.
+	Standby       bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11849,6 +11860,13 @@ func (x *CreateTokenRequest) GetCertificateLifetime() *durationpb.Duration {
 func (x *CreateTokenRequest) GetShareHosts() bool {
 	if x != nil {
 		return x.ShareHosts
+	}
+	return false
+}
+
+func (x *CreateTokenRequest) GetStandby() bool {
+	if x != nil {
+		return x.Standby
 	}
 	return false
 }
@@ -13836,6 +13854,98 @@ func (x *LinkSample) GetBudget() int64 {
 	return 0
 }
 
+// CheckStandbyRequest asks a standby whether it can become headquarters.
+type CheckStandbyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckStandbyRequest) Reset() {
+	*x = CheckStandbyRequest{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckStandbyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckStandbyRequest) ProtoMessage() {}
+
+func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckStandbyRequest.ProtoReflect.Descriptor instead.
+func (*CheckStandbyRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+}
+
+// CheckStandbyResponse is empty if nothing speaks against that.
+type CheckStandbyResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// headquarters is a fabric address at which headquarters still answers, and has a leader.
+	Headquarters string `protobuf:"bytes,1,opt,name=headquarters,proto3" json:"headquarters,omitempty"`
+	// problem describes what the standby lacks, such as the current signing key.
+	Problem       string `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckStandbyResponse) Reset() {
+	*x = CheckStandbyResponse{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckStandbyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckStandbyResponse) ProtoMessage() {}
+
+func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckStandbyResponse.ProtoReflect.Descriptor instead.
+func (*CheckStandbyResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+}
+
+func (x *CheckStandbyResponse) GetHeadquarters() string {
+	if x != nil {
+		return x.Headquarters
+	}
+	return ""
+}
+
+func (x *CheckStandbyResponse) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 // FinishRestoreRequest finishes the restore of headquarters.
 type FinishRestoreRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -13849,7 +13959,7 @@ type FinishRestoreRequest struct {
 
 func (x *FinishRestoreRequest) Reset() {
 	*x = FinishRestoreRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13861,7 +13971,7 @@ func (x *FinishRestoreRequest) String() string {
 func (*FinishRestoreRequest) ProtoMessage() {}
 
 func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13874,7 +13984,7 @@ func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreRequest.ProtoReflect.Descriptor instead.
 func (*FinishRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *FinishRestoreRequest) GetOrder() *v1.RecoveryOrder {
@@ -13904,7 +14014,7 @@ type FinishRestoreResponse struct {
 
 func (x *FinishRestoreResponse) Reset() {
 	*x = FinishRestoreResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13916,7 +14026,7 @@ func (x *FinishRestoreResponse) String() string {
 func (*FinishRestoreResponse) ProtoMessage() {}
 
 func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13929,7 +14039,7 @@ func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreResponse.ProtoReflect.Descriptor instead.
 func (*FinishRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *FinishRestoreResponse) GetReport() *v1.RecoveryReport {
@@ -13965,7 +14075,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13977,7 +14087,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14043,7 +14153,7 @@ type RegionalRollout_Ref struct {
 
 func (x *RegionalRollout_Ref) Reset() {
 	*x = RegionalRollout_Ref{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14055,7 +14165,7 @@ func (x *RegionalRollout_Ref) String() string {
 func (*RegionalRollout_Ref) ProtoMessage() {}
 
 func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[176]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14107,7 +14217,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14119,7 +14229,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14301,7 +14411,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x17\n" +
 	"\akept_at\x18\x03 \x03(\tR\x06keptAt\x120\n" +
-	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xaa\r\n" +
+	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xc5\r\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -14348,7 +14458,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x0eregistry_fails\x18\xbd\x01 \x01(\bR\rregistryFails\x12\x1c\n" +
 	"\tread_only\x18\xbe\x01 \x01(\bR\breadOnly\x12 \n" +
 	"\vcatching_up\x18\xbf\x01 \x01(\bR\n" +
-	"catchingUp\"h\n" +
+	"catchingUp\x12\x19\n" +
+	"\astandby\x18\xb4\x01 \x01(\bR\astandby\"h\n" +
 	"\fWhereRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
@@ -15115,7 +15226,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05sites\x18\x02 \x03(\tR\x05sites\x12\"\n" +
 	"\frepositories\x18\x03 \x03(\tR\frepositories\x12\x12\n" +
 	"\x04undo\x18\x04 \x01(\bR\x04undo\"\x12\n" +
-	"\x10TakeOverResponse\"\xab\x02\n" +
+	"\x10TakeOverResponse\"\xc6\x02\n" +
 	"\x12CreateTokenRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x10\n" +
@@ -15125,7 +15236,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04user\x18\x06 \x01(\tR\x04user\x12L\n" +
 	"\x14certificate_lifetime\x18\a \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\x12\x1f\n" +
 	"\vshare_hosts\x18\b \x01(\bR\n" +
-	"shareHosts\"\xa5\x01\n" +
+	"shareHosts\x12\x19\n" +
+	"\astandby\x18\xb4\x01 \x01(\bR\astandby\"\xa5\x01\n" +
 	"\x13CreateTokenResponse\x122\n" +
 	"\x05token\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.JoinTokenR\x05token\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses\x12 \n" +
@@ -15268,13 +15380,17 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"LinkSample\x120\n" +
 	"\x05start\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05start\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x16\n" +
-	"\x06budget\x18\x03 \x01(\x03R\x06budget\"b\n" +
+	"\x06budget\x18\x03 \x01(\x03R\x06budget\"\x15\n" +
+	"\x13CheckStandbyRequest\"T\n" +
+	"\x14CheckStandbyResponse\x12\"\n" +
+	"\fheadquarters\x18\x01 \x01(\tR\fheadquarters\x12\x18\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\"b\n" +
 	"\x14FinishRestoreRequest\x123\n" +
 	"\x05order\x18\x01 \x01(\v2\x1d.fanout.tree.v1.RecoveryOrderR\x05order\x12\x15\n" +
 	"\x05fresh\x18\xa0\x01 \x01(\bR\x05fresh\"j\n" +
 	"\x15FinishRestoreResponse\x126\n" +
 	"\x06report\x18\x01 \x01(\v2\x1e.fanout.tree.v1.RecoveryReportR\x06report\x12\x19\n" +
-	"\aloading\x18\xa0\x01 \x01(\bR\aloading2\xe7*\n" +
+	"\aloading\x18\xa0\x01 \x01(\bR\aloading2\xc4+\n" +
 	"\fAdminService\x12N\n" +
 	"\aPublish\x12\x1f.fanout.admin.v1.PublishRequest\x1a .fanout.admin.v1.PublishResponse0\x01\x12E\n" +
 	"\x04Tree\x12\x1c.fanout.admin.v1.TreeRequest\x1a\x1d.fanout.admin.v1.TreeResponse0\x01\x12H\n" +
@@ -15312,7 +15428,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vSaveCatalog\x12#.fanout.admin.v1.SaveCatalogRequest\x1a$.fanout.admin.v1.SaveCatalogResponse0\x01\x12c\n" +
 	"\x0eRestoreCatalog\x12&.fanout.admin.v1.RestoreCatalogRequest\x1a'.fanout.admin.v1.RestoreCatalogResponse(\x01\x12X\n" +
 	"\vAcceptEpoch\x12#.fanout.admin.v1.AcceptEpochRequest\x1a$.fanout.admin.v1.AcceptEpochResponse\x12^\n" +
-	"\rFinishRestore\x12%.fanout.admin.v1.FinishRestoreRequest\x1a&.fanout.admin.v1.FinishRestoreResponse\x12X\n" +
+	"\rFinishRestore\x12%.fanout.admin.v1.FinishRestoreRequest\x1a&.fanout.admin.v1.FinishRestoreResponse\x12[\n" +
+	"\fCheckStandby\x12$.fanout.admin.v1.CheckStandbyRequest\x1a%.fanout.admin.v1.CheckStandbyResponse\x12X\n" +
 	"\vAcceptClock\x12#.fanout.admin.v1.AcceptClockRequest\x1a$.fanout.admin.v1.AcceptClockResponse\x12[\n" +
 	"\fStartRollout\x12$.fanout.admin.v1.StartRolloutRequest\x1a%.fanout.admin.v1.StartRolloutResponse\x12Q\n" +
 	"\bRollouts\x12 .fanout.admin.v1.RolloutsRequest\x1a!.fanout.admin.v1.RolloutsResponse0\x01\x12[\n" +
@@ -15355,7 +15472,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 179)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 181)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*ProbeRegistryRequest)(nil),      // 0: fanout.admin.v1.ProbeRegistryRequest
 	(*ProbeRegistryResponse)(nil),     // 1: fanout.admin.v1.ProbeRegistryResponse
@@ -15526,235 +15643,237 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*LinkBudget)(nil),                // 166: fanout.admin.v1.LinkBudget
 	(*LinkBacklog)(nil),               // 167: fanout.admin.v1.LinkBacklog
 	(*LinkSample)(nil),                // 168: fanout.admin.v1.LinkSample
-	(*FinishRestoreRequest)(nil),      // 169: fanout.admin.v1.FinishRestoreRequest
-	(*FinishRestoreResponse)(nil),     // 170: fanout.admin.v1.FinishRestoreResponse
-	nil,                               // 171: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                               // 172: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	nil,                               // 173: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),         // 174: fanout.admin.v1.VersionChange.Now
-	nil,                               // 175: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*RegionalRollout_Ref)(nil),       // 176: fanout.admin.v1.RegionalRollout.Ref
-	nil,                               // 177: fanout.admin.v1.RegionalRollout.GroupsEntry
-	(*SetFreezeResponse_Shorter)(nil), // 178: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*v1.Trouble)(nil),                // 179: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),       // 180: google.protobuf.Duration
-	(*v11.Descriptor)(nil),            // 181: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 182: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                 // 183: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),             // 184: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),         // 185: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                // 186: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                   // 187: fanout.tree.v1.Disk
-	(*v1.Shadow)(nil),                 // 188: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),           // 189: fanout.tree.v1.RegistryName
-	(*v1.Expiry)(nil),                 // 190: fanout.tree.v1.Expiry
-	(*v1.Sentence)(nil),               // 191: fanout.tree.v1.Sentence
-	(*v1.AuthorityKeys)(nil),          // 192: fanout.tree.v1.AuthorityKeys
-	(*v1.BlobProgress)(nil),           // 193: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 194: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 195: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 196: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 197: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 198: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 199: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),               // 200: fanout.catalog.v1.Episode
-	(*v1.RecoveryReport)(nil),         // 201: fanout.tree.v1.RecoveryReport
-	(*v11.Partial)(nil),               // 202: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 203: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 204: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 205: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 206: fanout.catalog.v1.FreezeException
-	(*v11.PullAccount)(nil),           // 207: fanout.catalog.v1.PullAccount
-	(*v11.JoinToken)(nil),             // 208: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 209: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),           // 210: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),          // 211: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 212: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 213: fanout.transfer.v1.Priority
-	(*v1.RecoveryOrder)(nil),          // 214: fanout.tree.v1.RecoveryOrder
+	(*CheckStandbyRequest)(nil),       // 169: fanout.admin.v1.CheckStandbyRequest
+	(*CheckStandbyResponse)(nil),      // 170: fanout.admin.v1.CheckStandbyResponse
+	(*FinishRestoreRequest)(nil),      // 171: fanout.admin.v1.FinishRestoreRequest
+	(*FinishRestoreResponse)(nil),     // 172: fanout.admin.v1.FinishRestoreResponse
+	nil,                               // 173: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                               // 174: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	nil,                               // 175: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),         // 176: fanout.admin.v1.VersionChange.Now
+	nil,                               // 177: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*RegionalRollout_Ref)(nil),       // 178: fanout.admin.v1.RegionalRollout.Ref
+	nil,                               // 179: fanout.admin.v1.RegionalRollout.GroupsEntry
+	(*SetFreezeResponse_Shorter)(nil), // 180: fanout.admin.v1.SetFreezeResponse.Shorter
+	(*v1.Trouble)(nil),                // 181: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),       // 182: google.protobuf.Duration
+	(*v11.Descriptor)(nil),            // 183: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 184: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                 // 185: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),             // 186: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),         // 187: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                // 188: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                   // 189: fanout.tree.v1.Disk
+	(*v1.Shadow)(nil),                 // 190: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),           // 191: fanout.tree.v1.RegistryName
+	(*v1.Expiry)(nil),                 // 192: fanout.tree.v1.Expiry
+	(*v1.Sentence)(nil),               // 193: fanout.tree.v1.Sentence
+	(*v1.AuthorityKeys)(nil),          // 194: fanout.tree.v1.AuthorityKeys
+	(*v1.BlobProgress)(nil),           // 195: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 196: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 197: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 198: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 199: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 200: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 201: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),               // 202: fanout.catalog.v1.Episode
+	(*v1.RecoveryReport)(nil),         // 203: fanout.tree.v1.RecoveryReport
+	(*v11.Partial)(nil),               // 204: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 205: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 206: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 207: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 208: fanout.catalog.v1.FreezeException
+	(*v11.PullAccount)(nil),           // 209: fanout.catalog.v1.PullAccount
+	(*v11.JoinToken)(nil),             // 210: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 211: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),           // 212: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),          // 213: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 214: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 215: fanout.transfer.v1.Priority
+	(*v1.RecoveryOrder)(nil),          // 216: fanout.tree.v1.RecoveryOrder
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
 	2,   // 1: fanout.admin.v1.ProbeRegistryResponse.member:type_name -> fanout.admin.v1.RegistryUser
 	7,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	179, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	180, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	181, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	182, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	9,   // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
 	19,  // 6: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	181, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	181, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	182, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	182, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	183, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	183, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	184, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	184, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 11: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	183, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	184, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	185, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	182, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	185, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	186, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	187, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	184, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	16,  // 16: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	182, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	171, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	186, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	182, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	184, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	173, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	188, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	184, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
 	14,  // 21: fanout.admin.v1.TreeGroup.mixed_projects:type_name -> fanout.admin.v1.MixedProject
 	15,  // 22: fanout.admin.v1.TreeGroup.lost_tags:type_name -> fanout.admin.v1.LostTags
-	182, // 23: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
-	182, // 24: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	187, // 25: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	187, // 26: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	182, // 27: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	182, // 28: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	179, // 29: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	182, // 30: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	188, // 31: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	189, // 32: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	182, // 33: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	190, // 34: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	191, // 35: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	179, // 36: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
-	192, // 37: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	182, // 38: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	184, // 23: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
+	184, // 24: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	189, // 25: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	189, // 26: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	184, // 27: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	184, // 28: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	181, // 29: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	184, // 30: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	190, // 31: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	191, // 32: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	184, // 33: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	192, // 34: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	193, // 35: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	181, // 36: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
+	194, // 37: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	184, // 38: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
 	19,  // 39: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	183, // 40: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	184, // 41: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	185, // 42: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	182, // 43: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	182, // 44: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	179, // 45: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	182, // 46: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	191, // 47: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	182, // 48: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	185, // 40: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	186, // 41: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	187, // 42: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	184, // 43: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	184, // 44: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	181, // 45: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	184, // 46: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	193, // 47: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	184, // 48: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
 	22,  // 49: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
 	19,  // 50: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	179, // 51: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	182, // 52: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	181, // 51: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	184, // 52: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
 	25,  // 53: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	184, // 54: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	191, // 55: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	191, // 56: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	182, // 57: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	182, // 58: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	179, // 59: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	193, // 60: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	182, // 61: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	182, // 62: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	186, // 54: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	193, // 55: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	193, // 56: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	184, // 57: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	184, // 58: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	181, // 59: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	195, // 60: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	184, // 61: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	184, // 62: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
 	26,  // 63: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	191, // 64: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	182, // 65: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	182, // 66: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	193, // 64: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	184, // 65: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	184, // 66: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
 	29,  // 67: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
 	30,  // 68: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	182, // 69: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	182, // 70: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	184, // 69: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	184, // 70: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 71: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	194, // 72: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	196, // 72: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
 	13,  // 73: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
 	21,  // 74: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	195, // 75: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	197, // 75: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
 	19,  // 76: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
 	54,  // 77: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	196, // 78: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	197, // 79: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	198, // 78: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	199, // 79: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
 	36,  // 80: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
 	41,  // 81: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
 	29,  // 82: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	195, // 83: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	198, // 84: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	199, // 85: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	197, // 83: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	200, // 84: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	201, // 85: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
 	158, // 86: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	182, // 87: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	182, // 88: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	182, // 89: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	182, // 90: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	191, // 91: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
-	182, // 92: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	180, // 93: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	200, // 94: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	182, // 95: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	182, // 96: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	182, // 97: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	172, // 98: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	184, // 87: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	184, // 88: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	184, // 89: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	184, // 90: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	193, // 91: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
+	184, // 92: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	182, // 93: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	202, // 94: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	184, // 95: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	184, // 96: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	184, // 97: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	174, // 98: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
 	41,  // 99: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	182, // 100: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	182, // 101: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	182, // 102: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	182, // 103: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	182, // 104: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	184, // 100: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	184, // 101: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	184, // 102: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	184, // 103: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	184, // 104: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
 	47,  // 105: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
 	101, // 106: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	54,  // 107: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
 	55,  // 108: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
 	55,  // 109: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	182, // 110: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	184, // 110: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
 	55,  // 111: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	182, // 112: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	184, // 112: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
 	61,  // 113: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
 	60,  // 114: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	182, // 115: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	184, // 115: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
 	41,  // 116: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
 	41,  // 117: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	198, // 118: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	201, // 119: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	194, // 120: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	194, // 121: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	202, // 122: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	194, // 123: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	200, // 118: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	203, // 119: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	196, // 120: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	196, // 121: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	204, // 122: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	196, // 123: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
 	84,  // 124: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
 	85,  // 125: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
 	86,  // 126: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
 	87,  // 127: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
 	95,  // 128: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	173, // 129: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	175, // 129: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
 	94,  // 130: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
 	89,  // 131: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	203, // 132: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	196, // 133: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	205, // 132: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	198, // 133: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
 	102, // 134: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
 	100, // 135: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
 	101, // 136: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
 	98,  // 137: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	182, // 138: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	184, // 138: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
 	99,  // 139: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	174, // 140: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	182, // 141: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	176, // 140: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	184, // 141: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
 	95,  // 142: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
 	106, // 143: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
 	95,  // 144: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	196, // 145: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	182, // 146: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	198, // 145: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	184, // 146: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
 	111, // 147: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	175, // 148: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	177, // 148: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
 	110, // 149: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	176, // 150: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	177, // 151: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	178, // 150: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	179, // 151: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
 	19,  // 152: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	196, // 153: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	197, // 154: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	197, // 155: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	197, // 156: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	204, // 157: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	204, // 158: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	205, // 159: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	205, // 160: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	205, // 161: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	182, // 162: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	182, // 163: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	182, // 164: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	206, // 165: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	186, // 166: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	178, // 167: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	186, // 168: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	207, // 169: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
-	207, // 170: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
-	180, // 171: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	180, // 172: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	208, // 173: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	208, // 174: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	209, // 175: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	209, // 176: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	197, // 177: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	198, // 153: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	199, // 154: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	199, // 155: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	199, // 156: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	206, // 157: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	206, // 158: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	207, // 159: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	207, // 160: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	207, // 161: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	184, // 162: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	184, // 163: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	184, // 164: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	208, // 165: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	188, // 166: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	180, // 167: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	188, // 168: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	209, // 169: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
+	209, // 170: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
+	182, // 171: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	182, // 172: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	210, // 173: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	210, // 174: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	211, // 175: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	211, // 176: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	199, // 177: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
 	148, // 178: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	210, // 179: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	205, // 180: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	212, // 179: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	207, // 180: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
 	150, // 181: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
 	153, // 182: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
 	159, // 183: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
@@ -15763,29 +15882,29 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	125, // 186: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
 	156, // 187: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
 	153, // 188: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	211, // 189: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	211, // 190: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	209, // 191: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	209, // 192: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	212, // 193: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	212, // 194: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	182, // 195: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	213, // 189: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	213, // 190: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	211, // 191: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	211, // 192: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	214, // 193: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	214, // 194: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	184, // 195: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
 	165, // 196: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
 	30,  // 197: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
 	166, // 198: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
 	166, // 199: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
 	167, // 200: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
 	168, // 201: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	182, // 202: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	212, // 203: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	213, // 204: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	182, // 205: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	182, // 206: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	214, // 207: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
-	201, // 208: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	182, // 209: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	184, // 202: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	214, // 203: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	215, // 204: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	184, // 205: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	184, // 206: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	216, // 207: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
+	203, // 208: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	184, // 209: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
 	99,  // 210: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	182, // 211: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	184, // 211: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
 	8,   // 212: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
 	11,  // 213: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
 	17,  // 214: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
@@ -15821,103 +15940,105 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	74,  // 244: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
 	76,  // 245: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
 	78,  // 246: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	169, // 247: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
-	44,  // 248: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	96,  // 249: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	108, // 250: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	112, // 251: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	114, // 252: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	116, // 253: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	118, // 254: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	120, // 255: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	122, // 256: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	125, // 257: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	127, // 258: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	131, // 259: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	132, // 260: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	134, // 261: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	137, // 262: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	139, // 263: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	141, // 264: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	143, // 265: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	129, // 266: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	80,  // 267: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	82,  // 268: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	88,  // 269: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	90,  // 270: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	92,  // 271: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	105, // 272: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	103, // 273: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 274: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 275: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 276: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	10,  // 277: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 278: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	18,  // 279: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	21,  // 280: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	24,  // 281: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	28,  // 282: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	164, // 283: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	146, // 284: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	155, // 285: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	157, // 286: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	149, // 287: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	152, // 288: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	160, // 289: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	162, // 290: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	32,  // 291: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	34,  // 292: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	36,  // 293: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	38,  // 294: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	40,  // 295: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	43,  // 296: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	47,  // 297: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	49,  // 298: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	51,  // 299: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	53,  // 300: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	57,  // 301: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	59,  // 302: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	63,  // 303: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	65,  // 304: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	67,  // 305: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	69,  // 306: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	73,  // 307: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	71,  // 308: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	75,  // 309: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	77,  // 310: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	79,  // 311: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	170, // 312: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
-	45,  // 313: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	97,  // 314: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	109, // 315: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	113, // 316: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	115, // 317: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	117, // 318: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	119, // 319: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	121, // 320: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	123, // 321: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	126, // 322: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	128, // 323: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	136, // 324: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	133, // 325: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	135, // 326: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	138, // 327: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	140, // 328: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	142, // 329: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	144, // 330: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	130, // 331: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	81,  // 332: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	83,  // 333: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	89,  // 334: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	91,  // 335: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	93,  // 336: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	107, // 337: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	104, // 338: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 339: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 340: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 341: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	277, // [277:342] is the sub-list for method output_type
-	212, // [212:277] is the sub-list for method input_type
+	171, // 247: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	169, // 248: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
+	44,  // 249: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	96,  // 250: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	108, // 251: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	112, // 252: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	114, // 253: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	116, // 254: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	118, // 255: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	120, // 256: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	122, // 257: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	125, // 258: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	127, // 259: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	131, // 260: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	132, // 261: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	134, // 262: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	137, // 263: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	139, // 264: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	141, // 265: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	143, // 266: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	129, // 267: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	80,  // 268: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	82,  // 269: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	88,  // 270: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	90,  // 271: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	92,  // 272: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	105, // 273: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	103, // 274: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 275: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 276: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 277: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	10,  // 278: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 279: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	18,  // 280: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	21,  // 281: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	24,  // 282: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	28,  // 283: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	164, // 284: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	146, // 285: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	155, // 286: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	157, // 287: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	149, // 288: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	152, // 289: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	160, // 290: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	162, // 291: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	32,  // 292: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	34,  // 293: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	36,  // 294: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	38,  // 295: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	40,  // 296: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	43,  // 297: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	47,  // 298: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	49,  // 299: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	51,  // 300: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	53,  // 301: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	57,  // 302: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	59,  // 303: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	63,  // 304: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	65,  // 305: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	67,  // 306: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	69,  // 307: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	73,  // 308: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	71,  // 309: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	75,  // 310: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	77,  // 311: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	79,  // 312: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	172, // 313: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	170, // 314: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
+	45,  // 315: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	97,  // 316: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	109, // 317: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	113, // 318: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	115, // 319: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	117, // 320: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	119, // 321: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	121, // 322: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	123, // 323: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	126, // 324: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	128, // 325: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	136, // 326: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	133, // 327: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	135, // 328: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	138, // 329: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	140, // 330: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	142, // 331: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	144, // 332: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	130, // 333: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	81,  // 334: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	83,  // 335: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	89,  // 336: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	91,  // 337: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	93,  // 338: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	107, // 339: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	104, // 340: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 341: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 342: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 343: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	278, // [278:344] is the sub-list for method output_type
+	212, // [212:278] is the sub-list for method input_type
 	212, // [212:212] is the sub-list for extension type_name
 	212, // [212:212] is the sub-list for extension extendee
 	0,   // [0:212] is the sub-list for field type_name
@@ -15943,7 +16064,7 @@ func file_fanout_admin_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   179,
+			NumMessages:   181,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -57,6 +57,7 @@ const (
 	AdminService_RestoreCatalog_FullMethodName    = "/fanout.admin.v1.AdminService/RestoreCatalog"
 	AdminService_AcceptEpoch_FullMethodName       = "/fanout.admin.v1.AdminService/AcceptEpoch"
 	AdminService_FinishRestore_FullMethodName     = "/fanout.admin.v1.AdminService/FinishRestore"
+	AdminService_CheckStandby_FullMethodName      = "/fanout.admin.v1.AdminService/CheckStandby"
 	AdminService_AcceptClock_FullMethodName       = "/fanout.admin.v1.AdminService/AcceptClock"
 	AdminService_StartRollout_FullMethodName      = "/fanout.admin.v1.AdminService/StartRollout"
 	AdminService_Rollouts_FullMethodName          = "/fanout.admin.v1.AdminService/Rollouts"
@@ -194,6 +195,9 @@ type AdminServiceClient interface {
 	// FinishRestore reports what the groups know beyond the backup of a restored headquarters, takes that back, and lets
 	// them follow.
 	FinishRestore(ctx context.Context, in *FinishRestoreRequest, opts ...grpc.CallOption) (*FinishRestoreResponse, error)
+	// CheckStandby reports what speaks against making this standby headquarters. It is not forwarded.
+	// FAILED_PRECONDITION: the agent is no standby.
+	CheckStandby(ctx context.Context, in *CheckStandbyRequest, opts ...grpc.CallOption) (*CheckStandbyResponse, error)
 	// AcceptClock makes this agent believe the clock of its machine. It is not forwarded.
 	AcceptClock(ctx context.Context, in *AcceptClockRequest, opts ...grpc.CallOption) (*AcceptClockResponse, error)
 	// StartRollout starts a rollout, which promotes refs. With dry_run, it only returns what it would do.
@@ -718,6 +722,16 @@ func (c *adminServiceClient) FinishRestore(ctx context.Context, in *FinishRestor
 	return out, nil
 }
 
+func (c *adminServiceClient) CheckStandby(ctx context.Context, in *CheckStandbyRequest, opts ...grpc.CallOption) (*CheckStandbyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CheckStandbyResponse)
+	err := c.cc.Invoke(ctx, AdminService_CheckStandby_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) AcceptClock(ctx context.Context, in *AcceptClockRequest, opts ...grpc.CallOption) (*AcceptClockResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AcceptClockResponse)
@@ -1159,6 +1173,9 @@ type AdminServiceServer interface {
 	// FinishRestore reports what the groups know beyond the backup of a restored headquarters, takes that back, and lets
 	// them follow.
 	FinishRestore(context.Context, *FinishRestoreRequest) (*FinishRestoreResponse, error)
+	// CheckStandby reports what speaks against making this standby headquarters. It is not forwarded.
+	// FAILED_PRECONDITION: the agent is no standby.
+	CheckStandby(context.Context, *CheckStandbyRequest) (*CheckStandbyResponse, error)
 	// AcceptClock makes this agent believe the clock of its machine. It is not forwarded.
 	AcceptClock(context.Context, *AcceptClockRequest) (*AcceptClockResponse, error)
 	// StartRollout starts a rollout, which promotes refs. With dry_run, it only returns what it would do.
@@ -1364,6 +1381,9 @@ func (UnimplementedAdminServiceServer) AcceptEpoch(context.Context, *AcceptEpoch
 }
 func (UnimplementedAdminServiceServer) FinishRestore(context.Context, *FinishRestoreRequest) (*FinishRestoreResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method FinishRestore not implemented")
+}
+func (UnimplementedAdminServiceServer) CheckStandby(context.Context, *CheckStandbyRequest) (*CheckStandbyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CheckStandby not implemented")
 }
 func (UnimplementedAdminServiceServer) AcceptClock(context.Context, *AcceptClockRequest) (*AcceptClockResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AcceptClock not implemented")
@@ -2061,6 +2081,24 @@ func _AdminService_FinishRestore_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_CheckStandby_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckStandbyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).CheckStandby(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_CheckStandby_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).CheckStandby(ctx, req.(*CheckStandbyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_AcceptClock_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(AcceptClockRequest)
 	if err := dec(in); err != nil {
@@ -2666,6 +2704,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FinishRestore",
 			Handler:    _AdminService_FinishRestore_Handler,
+		},
+		{
+			MethodName: "CheckStandby",
+			Handler:    _AdminService_CheckStandby_Handler,
 		},
 		{
 			MethodName: "AcceptClock",

@@ -419,8 +419,10 @@ type JoinToken struct {
 	User string `protobuf:"bytes,11,opt,name=user,proto3" json:"user,omitempty"`
 	// certificate_lifetime is how long the user's certificate is valid.
 	CertificateLifetime *durationpb.Duration `protobuf:"bytes,12,opt,name=certificate_lifetime,json=certificateLifetime,proto3" json:"certificate_lifetime,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// standby means that the site becomes a standby of headquarters.
+	Standby       bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JoinToken) Reset() {
@@ -535,6 +537,13 @@ func (x *JoinToken) GetCertificateLifetime() *durationpb.Duration {
 		return x.CertificateLifetime
 	}
 	return nil
+}
+
+func (x *JoinToken) GetStandby() bool {
+	if x != nil {
+		return x.Standby
+	}
+	return false
 }
 
 // AddToken adds a token. It requires feature level 2.
@@ -1036,7 +1045,7 @@ const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\atrusted\x18\x02 \x03(\fR\atrusted\x129\n" +
 	"\n" +
-	"changed_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tchangedAt\"\xeb\x03\n" +
+	"changed_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tchangedAt\"\x86\x04\n" +
 	"\tJoinToken\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x12\n" +
@@ -1052,7 +1061,8 @@ const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\x0eregistry_hosts\x18\n" +
 	" \x03(\tR\rregistryHosts\x12\x12\n" +
 	"\x04user\x18\v \x01(\tR\x04user\x12L\n" +
-	"\x14certificate_lifetime\x18\f \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\">\n" +
+	"\x14certificate_lifetime\x18\f \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\x12\x19\n" +
+	"\astandby\x18\xb4\x01 \x01(\bR\astandby\">\n" +
 	"\bAddToken\x122\n" +
 	"\x05token\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.JoinTokenR\x05token\"\x1f\n" +
 	"\vDeleteToken\x12\x10\n" +

@@ -1425,7 +1425,9 @@ type Member struct {
 	RegistryUrls []string `protobuf:"bytes,9,rep,name=registry_urls,json=registryUrls,proto3" json:"registry_urls,omitempty"`
 	// external_url is the address that a Harbor of headquarters gives to its users, often that of a load balancer.
 	// Empty: not known. The state machine doesn't use it, and an older agent keeps it as unknown data.
-	ExternalUrl   string `protobuf:"bytes,10,opt,name=external_url,json=externalUrl,proto3" json:"external_url,omitempty"`
+	ExternalUrl string `protobuf:"bytes,10,opt,name=external_url,json=externalUrl,proto3" json:"external_url,omitempty"`
+	// standby means that the member never gets a vote. The state machine doesn't use it.
+	Standby       bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1528,6 +1530,13 @@ func (x *Member) GetExternalUrl() string {
 		return x.ExternalUrl
 	}
 	return ""
+}
+
+func (x *Member) GetStandby() bool {
+	if x != nil {
+		return x.Standby
+	}
+	return false
 }
 
 // GroupSettings are the settings on which all members of a group must agree.
@@ -10089,7 +10098,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06demand\x18\x03 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\x124\n" +
 	"\apartial\x18\x04 \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartial\"?\n" +
 	"\x05Scope\x126\n" +
-	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\xbd\x02\n" +
+	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\xd8\x02\n" +
 	"\x06Member\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12!\n" +
@@ -10101,7 +10110,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05level\x18\b \x01(\rR\x05level\x12#\n" +
 	"\rregistry_urls\x18\t \x03(\tR\fregistryUrls\x12!\n" +
 	"\fexternal_url\x18\n" +
-	" \x01(\tR\vexternalUrl\"\xcb\x03\n" +
+	" \x01(\tR\vexternalUrl\x12\x19\n" +
+	"\astandby\x18\xb4\x01 \x01(\bR\astandby\"\xcb\x03\n" +
 	"\rGroupSettings\x12D\n" +
 	"\x06labels\x18\x01 \x03(\v2,.fanout.catalog.v1.GroupSettings.LabelsEntryR\x06labels\x12=\n" +
 	"\tsubscribe\x18\x02 \x01(\v2\x1f.fanout.catalog.v1.SubscriptionR\tsubscribe\x12<\n" +

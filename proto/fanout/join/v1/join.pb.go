@@ -121,7 +121,9 @@ type Application struct {
 	// raft_address is where the other members of the group reach the site: HOST:PORT.
 	RaftAddress string `protobuf:"bytes,4,opt,name=raft_address,json=raftAddress,proto3" json:"raft_address,omitempty"`
 	// user is the name of a user who asks for a certificate. Then group, site and raft_address are empty.
-	User          string `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`
+	User string `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`
+	// level is the newest feature level that the site's agent supports; 0: it is older than level 10.
+	Level         uint32 `protobuf:"varint,180,opt,name=level,proto3" json:"level,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -191,6 +193,13 @@ func (x *Application) GetUser() string {
 	return ""
 }
 
+func (x *Application) GetLevel() uint32 {
+	if x != nil {
+		return x.Level
+	}
+	return 0
+}
+
 // JoinResponse has what a new site needs for its configuration.
 type JoinResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -222,7 +231,9 @@ type JoinResponse struct {
 	Htpasswd []byte `protobuf:"bytes,30,opt,name=htpasswd,proto3" json:"htpasswd,omitempty"`
 	// new_member means that the site's group does not count on a raft log of the site, or that the site creates the group.
 	// An older agent leaves it unset.
-	NewMember     bool `protobuf:"varint,40,opt,name=new_member,json=newMember,proto3" json:"new_member,omitempty"`
+	NewMember bool `protobuf:"varint,40,opt,name=new_member,json=newMember,proto3" json:"new_member,omitempty"`
+	// standby means that the site must run as a standby of headquarters.
+	Standby       bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -337,6 +348,13 @@ func (x *JoinResponse) GetHtpasswd() []byte {
 func (x *JoinResponse) GetNewMember() bool {
 	if x != nil {
 		return x.NewMember
+	}
+	return false
+}
+
+func (x *JoinResponse) GetStandby() bool {
+	if x != nil {
+		return x.Standby
 	}
 	return false
 }
@@ -655,13 +673,14 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\x05token\x18\x02 \x01(\fR\x05token\x12\x1c\n" +
 	"\tsignature\x18\x03 \x01(\fR\tsignature\x12\x12\n" +
 	"\x04hops\x18\x04 \x01(\rR\x04hops\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x88\x01\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x9f\x01\n" +
 	"\vApplication\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x18\n" +
 	"\arequest\x18\x03 \x01(\fR\arequest\x12!\n" +
 	"\fraft_address\x18\x04 \x01(\tR\vraftAddress\x12\x12\n" +
-	"\x04user\x18\x05 \x01(\tR\x04user\"\xd3\x04\n" +
+	"\x04user\x18\x05 \x01(\tR\x04user\x12\x15\n" +
+	"\x05level\x18\xb4\x01 \x01(\rR\x05level\"\xee\x04\n" +
 	"\fJoinResponse\x12\x14\n" +
 	"\x05chain\x18\x01 \x03(\fR\x05chain\x12 \n" +
 	"\vauthorities\x18\x02 \x03(\fR\vauthorities\x12\x18\n" +
@@ -676,7 +695,8 @@ const file_fanout_join_v1_join_proto_rawDesc = "" +
 	"\x14certificate_lifetime\x18\x15 \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\x12\x1a\n" +
 	"\bhtpasswd\x18\x1e \x01(\fR\bhtpasswd\x12\x1d\n" +
 	"\n" +
-	"new_member\x18( \x01(\bR\tnewMember\x1a:\n" +
+	"new_member\x18( \x01(\bR\tnewMember\x12\x19\n" +
+	"\astandby\x18\xb4\x01 \x01(\bR\astandby\x1a:\n" +
 	"\fMembersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +

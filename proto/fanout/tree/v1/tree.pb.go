@@ -4851,7 +4851,9 @@ func (x *Checksums) GetParts() map[string]uint64 {
 type FollowResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// roster is the roster of the group.
-	Roster        *Roster `protobuf:"bytes,1,opt,name=roster,proto3" json:"roster,omitempty"`
+	Roster *Roster `protobuf:"bytes,1,opt,name=roster,proto3" json:"roster,omitempty"`
+	// last_index is the last index of the leader's raft log. Only a standby gets it.
+	LastIndex     uint64 `protobuf:"varint,180,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4891,6 +4893,13 @@ func (x *FollowResponse) GetRoster() *Roster {
 		return x.Roster
 	}
 	return nil
+}
+
+func (x *FollowResponse) GetLastIndex() uint64 {
+	if x != nil {
+		return x.LastIndex
+	}
+	return 0
 }
 
 // Roster is what the leader of a group tells its members.
@@ -5310,7 +5319,9 @@ type IdentifyResponse struct {
 	// raft_addresses maps the sites of the group to the raft addresses at which the agent expects them.
 	RaftAddresses map[string]string `protobuf:"bytes,12,rep,name=raft_addresses,json=raftAddresses,proto3" json:"raft_addresses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// epoch is that of the agent's catalog. Empty: it has none, or its headquarters was replaced. Absent: an older agent.
-	Epoch         *string `protobuf:"bytes,20,opt,name=epoch,proto3,oneof" json:"epoch,omitempty"`
+	Epoch *string `protobuf:"bytes,20,opt,name=epoch,proto3,oneof" json:"epoch,omitempty"`
+	// standby means that the agent must get no vote.
+	Standby       bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5434,6 +5445,13 @@ func (x *IdentifyResponse) GetEpoch() string {
 		return *x.Epoch
 	}
 	return ""
+}
+
+func (x *IdentifyResponse) GetStandby() bool {
+	if x != nil {
+		return x.Standby
+	}
+	return false
 }
 
 // RaftHello is the first message of every connection to a raft listener. It follows one byte 0xFA and its own
@@ -5592,7 +5610,9 @@ func (*RaftHello_Join) isRaftHello_Purpose() {}
 type RaftChannel struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// to is the server ID, "<site>/<incarnation>".
-	To            string `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"`
+	To string `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"`
+	// nonvoter means that the called server has no vote in the caller's group.
+	Nonvoter      bool `protobuf:"varint,180,opt,name=nonvoter,proto3" json:"nonvoter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5632,6 +5652,13 @@ func (x *RaftChannel) GetTo() string {
 		return x.To
 	}
 	return ""
+}
+
+func (x *RaftChannel) GetNonvoter() bool {
+	if x != nil {
+		return x.Nonvoter
+	}
+	return false
 }
 
 // JoinRequest asks the leader to add the caller to the group.
@@ -6645,9 +6672,11 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\n" +
 	"PartsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x06R\x05value:\x028\x01\"@\n" +
+	"\x05value\x18\x02 \x01(\x06R\x05value:\x028\x01\"`\n" +
 	"\x0eFollowResponse\x12.\n" +
-	"\x06roster\x18\x01 \x01(\v2\x16.fanout.tree.v1.RosterR\x06roster\"\xea\x04\n" +
+	"\x06roster\x18\x01 \x01(\v2\x16.fanout.tree.v1.RosterR\x06roster\x12\x1e\n" +
+	"\n" +
+	"last_index\x18\xb4\x01 \x01(\x04R\tlastIndex\"\xea\x04\n" +
 	"\x06Roster\x12\x18\n" +
 	"\acarrier\x18\x01 \x01(\tR\acarrier\x126\n" +
 	"\amembers\x18\x02 \x03(\v2\x1c.fanout.tree.v1.ParentMemberR\amembers\x126\n" +
@@ -6674,7 +6703,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\arefusal\x18\x02 \x01(\tR\arefusal\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x121\n" +
 	"\x06record\x18\x04 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\"\x11\n" +
-	"\x0fIdentifyRequest\"\xf2\x04\n" +
+	"\x0fIdentifyRequest\"\x8d\x05\n" +
 	"\x10IdentifyResponse\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12 \n" +
@@ -6690,7 +6719,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	" \x03(\tR\amembers\x12\x10\n" +
 	"\x03run\x18\v \x01(\tR\x03run\x12Z\n" +
 	"\x0eraft_addresses\x18\f \x03(\v23.fanout.tree.v1.IdentifyResponse.RaftAddressesEntryR\rraftAddresses\x12\x19\n" +
-	"\x05epoch\x18\x14 \x01(\tH\x00R\x05epoch\x88\x01\x01\x1a;\n" +
+	"\x05epoch\x18\x14 \x01(\tH\x00R\x05epoch\x88\x01\x01\x12\x19\n" +
+	"\astandby\x18\xb4\x01 \x01(\bR\astandby\x1a;\n" +
 	"\rFoundingEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a@\n" +
@@ -6707,9 +6737,10 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x04join\x18\x06 \x01(\v2\x1b.fanout.tree.v1.JoinRequestH\x00R\x04join\x12\x10\n" +
 	"\x03run\x18\a \x01(\tR\x03run\x12!\n" +
 	"\fraft_address\x18\b \x01(\tR\vraftAddressB\t\n" +
-	"\apurpose\"\x1d\n" +
+	"\apurpose\":\n" +
 	"\vRaftChannel\x12\x0e\n" +
-	"\x02to\x18\x01 \x01(\tR\x02to\"y\n" +
+	"\x02to\x18\x01 \x01(\tR\x02to\x12\x1b\n" +
+	"\bnonvoter\x18\xb4\x01 \x01(\bR\bnonvoter\"y\n" +
 	"\vJoinRequest\x121\n" +
 	"\x06member\x18\x01 \x01(\v2\x19.fanout.catalog.v1.MemberR\x06member\x12\x1d\n" +
 	"\n" +

@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/groupconfig"
 	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
@@ -181,6 +182,9 @@ func (s *GroupHandlers) members() []*adminv1.MemberInfo {
 			Role: "follower", State: string(states.Unreachable)}
 		if server.Leader {
 			info.Role = "root"
+		}
+		if known[server.Site].GetStandby() && !server.Voter {
+			info.Role = issuer.StandbyRole
 		}
 		if m := known[server.Site]; m != nil {
 			info.FabricAddress, info.RegistryType, info.Level = m.GetFabricAddress(), m.GetRegistryType(), m.GetLevel()

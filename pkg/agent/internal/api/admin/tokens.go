@@ -16,6 +16,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
@@ -59,6 +60,9 @@ func (s *AccessHandlers) createToken(
 		return nil, status.Errorf(codes.InvalidArgument, "a token can be valid for %s at most, not for %s",
 			issuer.MaxTokenValid, valid)
 	}
+	if req.GetStandby() {
+		s.Node.WaitForLevel(ctx, recovery.Level)
+	}
 	t, err := s.Issuer.NewToken(req)
 	if err != nil {
 		return nil, err
@@ -81,6 +85,10 @@ func (s *AccessHandlers) createToken(
 		return nil, changeStatus(err)
 	}
 	s.Events.Normal("TokenCreated", "", fmt.Sprintf("%s may join %s, by %s", t.GetSite(), t.GetGroup(), actor))
+	if t.GetStandby() {
+		resp.Warnings = []string{t.GetSite() + " gets the keys of headquarters: its certificate authority and its signing key. " +
+			"Protect that machine as you protect headquarters."}
+	}
 	if user := t.GetUser(); user != "" {
 		if groups, all := access.Views(table, access.Person{Name: user}); access.Open(table) {
 			resp.Warnings = []string{"No roles apply, so " + user + " may do everything. See docs/security.md."}

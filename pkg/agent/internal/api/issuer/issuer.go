@@ -33,6 +33,7 @@ import (
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/hosts"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
@@ -107,6 +108,9 @@ func (i *Service) join(
 	if err != nil {
 		return nil, err
 	}
+	if token.GetStandby() && app.GetLevel() < recovery.Level {
+		return nil, status.Error(codes.FailedPrecondition, "this token is for a standby, which needs a newer fanoutd")
+	}
 	err = i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_UseToken{UseToken: &catalogv1.UseToken{
 		Key: key, Group: token.GetGroup(), Site: token.GetSite(), UsedBy: app.KeySum}}})
 	switch {
@@ -147,7 +151,7 @@ func (i *Service) admitSite(
 		}
 		res.Settings, res.NewMember = got.GetSettings(), got.GetMember().GetRole() == ""
 		for _, m := range got.GetMembers() {
-			if m.GetSite() != app.GetSite() {
+			if m.GetSite() != app.GetSite() && m.GetRole() != StandbyRole {
 				res.Members[m.GetSite()] = m.GetRaftAddress()
 			}
 		}
@@ -158,6 +162,7 @@ func (i *Service) admitSite(
 	}
 	res.Chain, res.Authorities = join.EncodeChain(chain), join.EncodeChain(a.Certificates())
 	if app.GetGroup() == i.Config.Group {
+		res.Standby = token.GetStandby()
 		allowed := i.Config.Rollouts.Checks
 		res.RolloutChecks = &joinv1.RolloutChecks{Any: allowed == nil, Origins: allowed}
 		res.CertificateLifetime = durationpb.New(i.Config.Authority.Lifetime)
@@ -256,7 +261,7 @@ func (i *Issuer) AddressesAbove(ctx context.Context, groups Groups, group string
 		i.Logger.Info("the members of a group are not known now", "child", group, "error", err)
 	}
 	for _, m := range got.GetMembers() {
-		if m.GetFabricAddress() != "" {
+		if m.GetFabricAddress() != "" && m.GetRole() != StandbyRole {
 			out = append(out, m.GetFabricAddress())
 		}
 	}

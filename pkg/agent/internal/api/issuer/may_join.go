@@ -24,6 +24,9 @@ const userLifetime = 90 * 24 * time.Hour
 
 // NewToken returns the part of a token that says whom it admits, or an error if the request must be refused.
 func (i *Issuer) NewToken(req *adminv1.CreateTokenRequest) (t *catalogv1.JoinToken, err error) {
+	if req.GetStandby() {
+		return i.newStandbyToken(req)
+	}
 	if user := (identity.ID{User: req.GetUser()}); user.IsUser() {
 		lifetime := cmp.Or(req.GetCertificateLifetime().AsDuration(), userLifetime)
 		switch {

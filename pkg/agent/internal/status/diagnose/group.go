@@ -73,6 +73,9 @@ func (d *Doctor) checkMembership() Check {
 func (d *Doctor) unlistedMembers() string {
 	var entries []string
 	for _, m := range d.Node.Catalog().Members() {
+		if m.GetStandby() { // no new machine could join through it
+			continue
+		}
 		if _, listed := d.Config.Raft.Members[m.GetSite()]; listed && m.GetSite() != d.Config.Site {
 			return ""
 		}

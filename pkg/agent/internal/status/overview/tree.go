@@ -113,6 +113,7 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 	for _, h := range sites {
 		m := o.treeMember(h, head)
 		m.ExternalUrl = o.Node.Catalog().Member(h.GetSite()).GetExternalUrl()
+		m.Standby = o.Node.Catalog().Member(h.GetSite()).GetStandby()
 		for _, s := range g.GetSites() {
 			if s.GetSite() == h.GetSite() {
 				m.RegistryUrls = s.GetRegistryUrls()

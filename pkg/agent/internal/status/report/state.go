@@ -42,6 +42,8 @@ func (r *Health) setSiteProblem(h *treev1.SiteHealth, regErr error) bool {
 		if regErr != nil && !r.Config.Witness() {
 			h.OtherTroubles = append(h.OtherTroubles, proto.CloneOf(r.Explainer.ExplainWithError(regErr)))
 		}
+	case r.Config.Raft.Standby && r.Issuer.StandbyProblem() != nil:
+		reason = r.Issuer.StandbyProblem()
 	case r.Config.Witness() && diskErr == nil:
 		setState(h, states.Witness, nil)
 		return true

@@ -1,0 +1,44 @@
+package issuer
+
+import (
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/recovery"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+)
+
+// StandbyRole is the role of a standby in a list of members.
+const StandbyRole = "standby"
+
+// newStandbyToken is NewToken for a standby.
+func (i *Issuer) newStandbyToken(req *adminv1.CreateTokenRequest) (*catalogv1.JoinToken, error) {
+	group, site, snap := i.Config.Group, req.GetSite(), i.Node.Catalog()
+	member := snap.Member(site)
+	switch {
+	case req.GetGroup() != "" && req.GetGroup() != group:
+		return nil, status.Errorf(codes.InvalidArgument, "only headquarters, %s, can have a standby", group)
+	case req.GetUser() != "" || len(req.GetRegistryHosts()) > 0:
+		return nil, status.Error(codes.InvalidArgument, "a standby is a site without a registry")
+	case snap.Level() < recovery.Level:
+		return nil, status.Errorf(codes.FailedPrecondition, "a standby needs feature level %d, and %s is at %d; upgrade all its agents",
+			recovery.Level, group, snap.Level())
+	case member.GetIncarnation() != "" && !member.GetRemoved() && !member.GetStandby():
+		return nil, status.Errorf(codes.FailedPrecondition, "%s is a member with a vote; first run 'fanoutctl member remove %[1]s'", site)
+	}
+	return &catalogv1.JoinToken{Group: group, Site: site, Standby: true}, i.mayJoin(group, site)
+}
+
+// StandbyProblem is that of the node, or else a problem with the standby's copy of the authority.
+func (i *Issuer) StandbyProblem() *sentence.Sentence {
+	if problem := i.Node.StandbyProblem(); problem != nil {
+		return problem
+	}
+	if why := i.AuthorityProblem(); i.Config.Raft.Standby && why != "" {
+		return sentence.New("standby-authority", "the standby lacks the current certificate authority: %s", why)
+	}
+	return nil
+}
