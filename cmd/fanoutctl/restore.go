@@ -79,6 +79,7 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 	cmd.Flags().BoolVar(&finish, "finish", false, "take back what the tree knows beyond the backup, and let the groups follow")
 	cmd.Flags().BoolVar(&fresh, "fresh", false, "start an empty catalog at a headquarters that has lost its data")
 	finishing.add(cmd)
+	a.addFromStandby(cmd, &finishing)
 	return cmd
 }
 

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"sync"
 	"syscall"
 	_ "time/tzdata" // for the time zones of plans, if the machine has no database
 
@@ -128,17 +129,16 @@ type configuration interface {
 	fmt.Stringer
 }
 
-// runAgent runs the agent until ctx ends.
-func runAgent(ctx context.Context, stderr io.Writer, source configuration, level string) error {
-	cfg, err := source.Load()
-	if err != nil {
-		return err
-	}
+// grpcLogging sets the logger of gRPC, which must not change once gRPC was used.
+var grpcLogging sync.Once
+
+// runSupervisor runs the agent with one configuration until ctx ends.
+func runSupervisor(ctx context.Context, stderr io.Writer, source configuration, cfg *config.Config, level string) error {
 	logger, err := newLogger(stderr, level)
 	if err != nil {
 		return err
 	}
-	grpclog.SetLoggerV2(grpcLogger{logger.With("site", cfg.Site, "group", cfg.Group)})
+	grpcLogging.Do(func() { grpclog.SetLoggerV2(grpcLogger{logger.With("site", cfg.Site, "group", cfg.Group)}) })
 	for _, key := range cfg.NotInForce() {
 		logger.Warn("this key has no effect in this version", "key", key)
 	}
@@ -170,7 +170,11 @@ func runAgent(ctx context.Context, stderr io.Writer, source configuration, level
 		})
 	})
 	go service.follow(ctx, a.Serving(), a.Alive)
-	defer context.AfterFunc(ctx, service.stopping)()
+	defer context.AfterFunc(ctx, func() {
+		if !leavesStandby(ctx) { // systemd would wait for the process to end
+			service.stopping()
+		}
+	})()
 	return service.explain(a.Run(ctx))
 }
 
