@@ -8,6 +8,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -62,6 +63,10 @@ func (m *Machine) setAccess(set *catalogv1.SetAccess, actor string) *Refusal {
 		}
 		if m.level >= PullLevel {
 			next.Pull, next.PullHashes = m.access.GetPull(), m.access.GetPullHashes()
+		}
+		if m.level >= recovery.Level {
+			next.Origins, next.Merged = m.access.GetOrigins(), m.access.GetMerged()
+			recovery.NoteChanges(m.access, next)
 		}
 		next.Decided = true
 	}

@@ -299,6 +299,8 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 		refs, err = m.restoreCatalog(k.RestoreCatalog)
 	case *catalogv1.Change_SetRecovery:
 		err = m.setRecovery(k.SetRecovery)
+	case *catalogv1.Change_RestoreAccess:
+		err = m.restoreAccess(k.RestoreAccess, actor)
 	case *catalogv1.Change_TakeBack:
 		refs, err = m.takeBack(k.TakeBack)
 	case *catalogv1.Change_StartRollout:

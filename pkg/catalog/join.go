@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -209,6 +210,9 @@ func (m *Machine) changeAccess(actor string, change func(*catalogv1.Access)) *Re
 	next.Version, next.Epoch = m.access.GetVersion()+1, m.position.GetEpoch()
 	next.ChangedBy, next.ChangedAt = actor, m.now()
 	next.Signature = nil // it is signed when it is sent
+	if m.level >= recovery.Level {
+		recovery.NoteChanges(m.access, next)
+	}
 	if err := validateAccess(next); err != nil {
 		return err
 	}

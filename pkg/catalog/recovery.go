@@ -30,6 +30,29 @@ func (m *Machine) setRecovery(set *catalogv1.SetRecovery) *Refusal {
 	return nil
 }
 
+// restoreAccess replaces the settings in the access table. Unlike other changes, it does not count as a new decision.
+func (m *Machine) restoreAccess(r *catalogv1.RestoreAccess, actor string) *Refusal {
+	switch {
+	case m.level < recovery.Level:
+		return refuse(ErrUnknown, "a member of this group is too old to store a recovery: upgrade its agent")
+	case !m.founded:
+		return refuse(ErrNotHeadquarters, "settings are applied at headquarters only")
+	case r.GetAccess() == nil:
+		return refuse(ErrInvalid, "the settings to restore are missing")
+	case r.Expect != 0 && r.Expect != m.access.GetVersion():
+		return refuse(ErrConflict, "the settings have changed since they were read")
+	}
+	next := proto.CloneOf(r.Access)
+	next.People, next.Budgets, next.Authority = m.access.GetPeople(), m.access.GetBudgets(), m.access.GetAuthority()
+	next.Version, next.Epoch = m.access.GetVersion()+1, m.position.GetEpoch()
+	next.ChangedBy, next.ChangedAt, next.Signature = actor, m.now(), nil
+	if err := validateAccess(next); err != nil {
+		return err
+	}
+	m.putAccess(next)
+	return nil
+}
+
 // checkPublishes refuses a change of records at a headquarters that does not serve its groups.
 func (s *state) checkPublishes() *Refusal {
 	switch {

@@ -6,11 +6,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/names/revocation"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // takeoverPrefix begins the ID of a revocation that is a takeover.
-const takeoverPrefix = "replication?"
+const takeoverPrefix = revocation.CutoverPrefix
 
 // Takeover lets sites in shadow mode change repositories that a replication rule of Harbor filled before.
 //

@@ -43,7 +43,8 @@ func (l *leadership) checkAccessLevel(c *catalogv1.Change) error {
 	if c.GetSetPullAccess() != nil && l.n.Catalog().Level() < catalog.PullLevel {
 		return refused("pull accounts can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
-	if (c.GetSetRecovery() != nil || c.GetTakeBack() != nil) && l.n.Catalog().Level() < recovery.Level {
+	isRecovery := c.GetSetRecovery() != nil || c.GetTakeBack() != nil || c.GetRestoreAccess() != nil
+	if isRecovery && l.n.Catalog().Level() < recovery.Level {
 		return refused("a decision about a restore can't be stored yet: upgrade all members of %s first", l.n.cfg.Group)
 	}
 	switch c.GetKind().(type) {
@@ -66,16 +67,16 @@ func (s *childSender) changedAccess() *catalogv1.Access {
 	if s.l.restores.Load() > 0 || recovery.IsPending(snap.Recovery()) {
 		return nil // the saved table comes last, and a child may still return a newer one
 	}
-	now := s.tableFor(snap.Access())
+	now := s.tableFor(s.l.tableToPassOn(snap))
 	if epoch := snap.Position().GetEpoch(); n.cfg.headquarters() && now.GetEpoch() != epoch {
 		// Even an empty table replaces that of an earlier headquarters. One that a restore has left unchanged still
 		// names the epoch before it, which is no ancestor.
 		now = proto.CloneOf(cmp.Or(now, &catalogv1.Access{}))
 		now.Epoch = epoch
 	}
-	if len(now.GetPeople()) > 0 { // only headquarters uses them, and they are not signed
+	if len(now.GetPeople())+len(now.GetMerged()) > 0 { // only this group uses them, and they are not signed
 		now = proto.CloneOf(now)
-		now.People = nil
+		now.People, now.Merged = nil, nil
 	}
 	if n.cfg.headquarters() {
 		now = n.trust.signAccess(now, n.Catalog())
@@ -117,20 +118,21 @@ func (a *attachClient) noteAccess(ctx context.Context, w *treev1.Welcome, told *
 	if otherEpoch && (w.GetForeignEpoch() || w.GetPosition().GetEpoch() == "" || outdated) {
 		return nil
 	}
-	if told == nil || snap.Level() < catalog.AccessLevel ||
-		!catalog.NewerAccess(told, snap.Access()) && !n.trust.provesAccess(told, snap.Access()) {
+	if told == nil || snap.Level() < catalog.AccessLevel {
+		return nil
+	}
+	if held := snap.Access(); !catalog.NewerAccess(told, held) && !differsInOrigins(told, held) && !n.trust.provesAccess(told, held) {
 		return nil
 	}
 	if err := n.trust.acceptAccess(told, snap.Access()); err != nil {
 		n.trust.refuseAccess(n.log, err)
 		return nil
 	}
-	if otherEpoch {
-		for _, lost := range lostAccess(snap.Access(), told) {
-			n.log.Warn("the new catalog of headquarters lacks a decision; repeat it there", "reason", lost)
-		}
-	}
+	told = keepNewerSettings(snap, told, w.GetAncestors())
 	told = pull.Narrow(told, n.cfg.Group) // an older parent passes on all hashes that it has
+	if proto.Equal(told, snap.Access()) {
+		return nil
+	}
 	results, err := a.l.propose(ctx, actor, []*catalogv1.Change{
 		{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: told}}}})
 	if err != nil {

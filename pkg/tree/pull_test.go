@@ -65,7 +65,7 @@ func testPullAccounts(t *testing.T) {
 	r.restore(saved)
 	r.follows()
 	table := pull.TableOf(r.hq.node.Catalog().Access())
-	if got := accountsAt(r.gd); got != "kept " || table.Account("stolen") != nil || len(table.PublicProjects) > 0 {
+	if got := accountsAt(r.gd); got != "kept " || table.Account("stolen") != nil || len(table.PublicProjects) != 1 {
 		t.Errorf("after the restore, the province has %q, and headquarters %v", got, table)
 	}
 }

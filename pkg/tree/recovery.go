@@ -280,6 +280,7 @@ func (l *leadership) describeObstacles(report *treev1.RecoveryReport) {
 	snap := l.n.Catalog()
 	report.Succession = max(report.GetSuccession(), snap.Recovery().GetSuccession())
 	report.Held = slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), func(repo string) bool { return hasPolicy(snap, repo) })
+	report.Settings = append(report.Settings, snap.Access().GetMerged()...)
 	signs := l.n.trust.signingKey(snap) != nil
 	for _, g := range l.n.Health().Groups {
 		switch {

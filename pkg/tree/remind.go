@@ -7,18 +7,15 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
-	"github.com/fanout-io/fanout/internal/rules/pull"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -86,7 +83,7 @@ func (a *attachClient) remind(h *liveStream, conn grpc.ClientConnInterface, w *t
 // reminders returns what this group has beyond the backup of its parent, in parts that suit a slow link.
 func (n *Node) reminders(w *treev1.Welcome) (parts []*treev1.RemindRequest) {
 	snap := n.Catalog()
-	if table := snap.Access(); ancestorOf(w.GetAncestors(), table.GetEpoch()) != nil {
+	if table := snap.Access(); table != nil && len(w.GetAncestors()) > 0 && table.GetEpoch() != w.GetPosition().GetEpoch() {
 		parts = append(parts, &treev1.RemindRequest{Access: table})
 	}
 	own, offered := recovery.HistoryOf(snap), recovery.History{Epoch: w.GetPosition().GetEpoch(), Ancestors: w.GetAncestors()}
@@ -108,8 +105,12 @@ func (n *Node) reminders(w *treev1.Welcome) (parts []*treev1.RemindRequest) {
 		return parts
 	}
 	answer := &treev1.RecoveryAnswer{Freeze: freezeOf(snap, w.GetGroup())}
-	if isRival {
+	table := snap.Access()
+	switch {
+	case isRival:
 		answer.Rival = own.Epoch
+	case related && len(table.GetOrigins()) > 0 && ancestorOf(offered.Ancestors, table.GetEpoch()) == nil:
+		answer.Rival = table.GetEpoch() // a successor's table arrives before its records
 	}
 	if _, newest := n.trust.known(); newest != nil {
 		answer.Succession = newest.Succession
@@ -183,6 +184,9 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 	}
 	r := &reminder{l: l, req: req, resp: &treev1.RemindResponse{}}
 	n.trust.renew(n.Catalog())
+	if err := r.takeSettings(ctx); err != nil {
+		return nil, toStatus(err)
+	}
 	if err := r.takeRevocations(ctx); err != nil {
 		return nil, toStatus(err)
 	}
@@ -207,32 +211,6 @@ type reminder struct {
 	l    *leadership
 	req  *treev1.RemindRequest
 	resp *treev1.RemindResponse
-}
-
-func (r *reminder) takeRevocations(ctx context.Context) error {
-	n, reported := r.l.n, r.req.GetAccess()
-	if ancestorOf(n.Catalog().Ancestors(), reported.GetEpoch()) == nil {
-		return nil
-	}
-	// Two children may return different revocations of one name, and the later one must stay.
-	if err := r.l.reminded.Lock(ctx); err != nil {
-		return err
-	}
-	defer r.l.reminded.Unlock()
-	keys, _ := n.trust.known()
-	own, invalid := n.Catalog().Access(), keys.VerifyAccess(reported, n.cfg.Env.Now())
-	for _, revocation := range lostRevocations(reported, own) {
-		if invalid != nil {
-			r.skip("revocations", invalid)
-			break
-		}
-		// The author of the table stays, since that person administers a table that has only grants.
-		if err := r.repeat(ctx, "the revocation of "+revocation.GetId(), own.GetChangedBy(), &catalogv1.Change{
-			Kind: &catalogv1.Change_SetRevocation{SetRevocation: &catalogv1.SetRevocation{Revocation: revocation}}}); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // verifiedRecords returns the records of the request that headquarters has signed for the child and the groups below it.
@@ -361,47 +339,9 @@ func purgedImage(snap *catalog.Snapshot, rec *catalogv1.Record) string {
 	return ""
 }
 
-// lostRevocations returns the revocations of certificates that the next table lacks, or has with an earlier time.
-func lostRevocations(old, next *catalogv1.Access) (lost []*catalogv1.Revocation) {
-	kept := map[string]time.Time{}
-	for _, r := range next.GetRevocations() {
-		kept[r.GetId()] = r.GetAt().AsTime()
-	}
-	for _, r := range old.GetRevocations() {
-		if !catalog.IsTakeover(r) && r.GetAt().AsTime().After(kept[r.GetId()]) {
-			lost = append(lost, r)
-		}
-	}
-	return lost
-}
-
-// lostAccess describes what is lost if one table replaces another.
-func lostAccess(old, next *catalogv1.Access) (lost []string) {
-	rules := func(t *catalogv1.Access) *catalogv1.Access {
-		return &catalogv1.Access{Bindings: t.GetBindings(), Grants: t.GetGrants(), AllowSelfApproval: t.GetAllowSelfApproval()}
-	}
-	if old.GetDecided() && !proto.Equal(rules(old), rules(next)) {
-		lost = append(lost, "its roles and grants, which differ from those of headquarters")
-	}
-	if len(old.GetGroupConfigs()) > 0 && len(next.GetGroupConfigs()) == 0 {
-		lost = append(lost, "the settings that headquarters has given to groups")
-	}
-	if pull.LosesLogins(old, next) {
-		lost = append(lost, "its settings that require a login for pulls, which differ from those of headquarters")
-	}
-	var names []string
-	for _, r := range lostRevocations(old, next) {
-		names = append(names, r.GetId())
-	}
-	if len(names) > 0 {
-		lost = append(lost, "the revocation of "+phrase.List(names, maxNamedLosses))
-	}
-	return lost
-}
-
 // EpochLoss describes what this group loses if it accepts a foreign epoch. An empty epoch means the one that the parent
 // has now. The result is empty if nothing is lost, if the parent does not offer the epoch, or if this member is not
-// the root.
+// the root. The newer tags and settings that the group keeps after a restore are no loss.
 func (n *Node) EpochLoss(epoch string) string {
 	l, snap := n.leadership.Load(), n.Catalog()
 	if l == nil || l.attach == nil {
@@ -424,18 +364,19 @@ func (n *Node) EpochLoss(epoch string) string {
 			images = append(images, image)
 		}
 	}
-	if len(refs) > 0 {
+	keepsTags := snap.Level() >= recovery.Level && len(offered.ancestors) > 0
+	if len(refs) > 0 && !keepsTags {
 		lost = append(lost, fmt.Sprintf("%s (%s)", phrase.Count(len(refs), "record"), phrase.List(refs, maxNamedLosses)))
 	}
-	if len(moved) > 0 && snap.Level() < recovery.Level {
+	if len(moved) > 0 && !keepsTags {
 		lost = append(lost, "the current image of "+phrase.List(moved, maxNamedLosses)+", which may go back to an older one")
 	}
 	if len(images) > 0 {
 		lost = append(lost, "the purge of "+phrase.List(images, maxNamedLosses))
 	}
 	if offered.access != nil {
-		lost = append(lost, lostAccess(snap.Access(), offered.access)...)
-	} else if snap.Access() != nil {
+		lost = append(lost, lostAccess(snap.Access(), keepNewerSettings(snap, offered.access, offered.ancestors))...)
+	} else if snap.Access() != nil && len(offered.ancestors) == 0 {
 		lost = append(lost, "perhaps roles and revocations, since those of headquarters have not arrived yet")
 	}
 	return strings.Join(lost, "; ")

@@ -109,14 +109,15 @@ func testRemindPurges(t *testing.T) {
 	r.hq.unpublish("app", "again")
 	r.hq.publish("app", "again", "wanted")
 	r.gd.start()
-	want := "1 record (app:fixed); the current image of app:fixed, which may go back to an older one; " +
-		"the purge of app@" + digest("wanted") + "; its roles and grants, which differ from those of headquarters"
-	if got := r.loss(); got != want {
+	if got, want := r.loss(), "the purge of app@"+digest("wanted"); got != want {
 		t.Errorf("the province loses %q, want %q", got, want)
 	}
 	reached := r.hq.position().GetRevision()
 	acceptOffered(t, []*site{r.gd})
 	r.follows()
+	if got := r.hq.node.Catalog().Access().GetBindings()[0].GetUsers()[0]; got != "carol" {
+		t.Errorf("%s is an admin again", got)
+	}
 	for _, content := range []string{"leak", "before the fix", "later leak"} {
 		if !r.gd.node.Catalog().Purged("app", digest(content)) {
 			t.Errorf("%q is not purged", content)
@@ -147,7 +148,7 @@ func testRemindOnlyRevocations(t *testing.T) {
 	}
 }
 
-// TestRemind_NeedsSignatures: headquarters takes nothing that it can't verify, and the province says that it is lost.
+// TestRemind_NeedsSignatures: headquarters takes nothing that it can't verify, and the province keeps its revocations.
 func TestRemind_NeedsSignatures(t *testing.T) {
 	alter := func(m proto.Message) {
 		resp, _ := m.(*treev1.AttachResponse)
@@ -174,8 +175,13 @@ func TestRemind_NeedsSignatures(t *testing.T) {
 			r.revoke("user/mallory")
 			r.lose()
 			r.restore(saved)
-			if got := r.loss(); !has(got, "the purge of app@"+digest("leak")+"; the revocation of user/") {
+			if got := r.loss(); got != "the purge of app@"+digest("leak") {
 				t.Errorf("the province loses %q", got)
+			}
+			acceptOffered(t, []*site{r.gd})
+			r.follows()
+			if table := r.gd.node.Catalog().Access(); len(table.GetRevocations()) != 1 {
+				t.Errorf("the province has %v", table)
 			}
 			if table := r.hq.node.Catalog().Access(); len(table.GetRevocations()) > 0 || r.hq.position().GetRevision() != 1 {
 				t.Errorf("headquarters has %v at %v", table, r.hq.position())

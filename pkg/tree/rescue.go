@@ -122,7 +122,11 @@ func (n *Node) restore(ctx context.Context, actor string, saved *catalog.Snapsho
 		}
 	}
 	if n.Catalog().Recovery() != nil { // otherwise a member is too old, and the restore is finished
-		if err := l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) { r.Phase = phase }); err != nil {
+		err := l.restoreOrigins(ctx, actor, saved)
+		if err == nil {
+			err = l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) { r.Phase = phase })
+		}
+		if err != nil {
 			return nil, fmt.Errorf("%w: the restore may not be complete, so repeat it: %v", ErrUnknownOutcome, err)
 		}
 	}
@@ -202,7 +206,8 @@ func (n *Node) tryRestore(ctx context.Context, actor string, parts iter.Seq2[*ca
 
 // restoredSettings returns the changes that follow the end of a restore.
 func (n *Node) restoredSettings(l *leadership, saved *catalog.Snapshot) (parts []*catalogv1.Change, _ error) {
-	if table := saved.Access(); table != nil {
+	if table := proto.CloneOf(saved.Access()); table != nil {
+		table.Origins, table.Merged = nil, nil // older members would keep them, and never update them
 		parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetAccess{SetAccess: &catalogv1.SetAccess{Access: table}}})
 		for _, r := range table.GetRevocations() {
 			parts = append(parts, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{

@@ -12,12 +12,13 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/names/revocation"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 const (
 	// revocationPrefix begins the ID of the revocation of an account.
-	revocationPrefix = "pull-account/"
+	revocationPrefix = revocation.PullAccountPrefix
 	// maxProjectBytes bounds the list of public projects, so that it leaves room in the access table for all else.
 	maxProjectBytes = 16 << 10
 )
@@ -28,6 +29,10 @@ type Table struct {
 	PublicProjects []string
 	// ProjectsUnknown means that PublicProjects is empty only because headquarters has lost the list.
 	ProjectsUnknown bool
+	// ProjectsRestored means that PublicProjects is from before a restore, and was not compared with Harbor since.
+	ProjectsRestored bool
+	// WithheldProjects are public in Harbor, but count as private, as they were before a restore.
+	WithheldProjects []string
 	// Accounts are sorted by name. Each has at least one secret.
 	Accounts []*catalogv1.PullAccount
 
@@ -52,6 +57,7 @@ func TableOf(access *catalogv1.Access) Table {
 		return t
 	}
 	t.PublicProjects, t.ProjectsUnknown = stored.GetPublicProjects(), stored.GetProjectsUnknown()
+	t.ProjectsRestored, t.WithheldProjects = stored.GetProjectsRestored(), stored.GetWithheldProjects()
 	for _, a := range stored.GetAccounts() {
 		a.Secrets = slices.DeleteFunc(a.Secrets, func(s *catalogv1.PullSecret) bool {
 			return !s.GetCreatedAt().AsTime().After(t.revoked[a.GetName()])
@@ -141,6 +147,7 @@ func Without(access *catalogv1.Access) *catalogv1.Access {
 }
 
 // WithProjects returns the table with other public projects. Those that do not fit are left out, and so count as private.
+// A project that was private before a restore is withheld until it has been missing from public once.
 func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 	public = slices.Compact(slices.Sorted(slices.Values(public)))
 	size := 0
@@ -150,15 +157,38 @@ func (t Table) WithProjects(public []string) (_ Table, leftOut []string) {
 			break
 		}
 	}
-	t.PublicProjects, t.ProjectsUnknown = public, false
+	before := t
+	t.PublicProjects, t.WithheldProjects, t.ProjectsUnknown, t.ProjectsRestored = nil, nil, false, false
+	for _, project := range public {
+		wasPrivate := before.ProjectsRestored && !slices.Contains(before.PublicProjects, project)
+		if wasPrivate || slices.Contains(before.WithheldProjects, project) {
+			t.WithheldProjects = append(t.WithheldProjects, project)
+		} else {
+			t.PublicProjects = append(t.PublicProjects, project)
+		}
+	}
 	return t, leftOut
 }
 
+// RestoreProjects stores the public projects of a table from before a restore in an access table, if its documents need them.
+func RestoreProjects(access *catalogv1.Access, from Table) {
+	var all catalogv1.GroupConfigs
+	if proto.Unmarshal(access.GetGroupConfigs(), &all) != nil || !NeedsProjects(&all) || from.ProjectsUnknown {
+		return
+	}
+	t := TableOf(access)
+	t.PublicProjects, t.WithheldProjects, t.ProjectsUnknown, t.ProjectsRestored = from.PublicProjects, nil, false, true
+	set := t.Change().GetSetPullAccess()
+	access.Pull, access.PullHashes = set.Pull, set.Hashes
+}
+
 // Restored returns the change that gives a new headquarters the accounts of a saved catalog, or nil if there is nothing to
-// store. It leaves out the public projects, since one may have become private.
+// store. It leaves out the public projects, since one may have become private. RestoreProjects adds them where the
+// groups can correct that.
 func Restored(saved *catalog.Snapshot) *catalogv1.Change {
 	t := TableOf(saved.Access())
 	t.PublicProjects, t.ProjectsUnknown = nil, NeedsProjects(saved.GroupConfigs())
+	t.ProjectsRestored = false
 	t.version = 0 // the new catalog counts its own versions
 	if len(t.Accounts) == 0 && !t.ProjectsUnknown {
 		return nil
@@ -170,8 +200,10 @@ func Restored(saved *catalog.Snapshot) *catalogv1.Change {
 func (t Table) Change() *catalogv1.Change {
 	set := &catalogv1.SetPullAccess{Expect: t.version}
 	// It fails only for text that is not UTF-8. All text is from other messages, or from JSON.
-	set.Pull, _ = proto.MarshalOptions{Deterministic: true}.Marshal(
-		&catalogv1.PullAccess{PublicProjects: t.PublicProjects, ProjectsUnknown: t.ProjectsUnknown, Accounts: t.Accounts})
+	set.Pull, _ = proto.MarshalOptions{Deterministic: true}.Marshal(&catalogv1.PullAccess{
+		PublicProjects: t.PublicProjects, ProjectsUnknown: t.ProjectsUnknown, Accounts: t.Accounts,
+		ProjectsRestored: t.ProjectsRestored, WithheldProjects: t.WithheldProjects,
+	})
 	for _, a := range t.Accounts {
 		set.Hashes = append(set.Hashes, t.hashesOf(a)...)
 	}

@@ -64,7 +64,13 @@ type Access struct {
 	Pull []byte `protobuf:"bytes,70,opt,name=pull,proto3" json:"pull,omitempty"`
 	// pull_hashes are the bcrypt hashes of the secrets in pull. A group gets only those of the accounts that can be valid
 	// there or below. So they are not signed themselves, and count only if pull has their checksums.
-	PullHashes    [][]byte `protobuf:"bytes,71,rep,name=pull_hashes,json=pullHashes,proto3" json:"pull_hashes,omitempty"`
+	PullHashes [][]byte `protobuf:"bytes,71,rep,name=pull_hashes,json=pullHashes,proto3" json:"pull_hashes,omitempty"`
+	// origins say how new the settings are. Empty: headquarters was never restored, so all are as new as the table. They
+	// are not signed, and members that don't know this field keep it.
+	Origins []*SettingOrigin `protobuf:"bytes,170,rep,name=origins,proto3" json:"origins,omitempty"`
+	// merged names the kinds of settings that were newer than the backup. Headquarters has taken them back. A group below
+	// keeps them in place of its parent's. It is not sent to children.
+	Merged        []string `protobuf:"bytes,171,rep,name=merged,proto3" json:"merged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -211,6 +217,148 @@ func (x *Access) GetPullHashes() [][]byte {
 	return nil
 }
 
+func (x *Access) GetOrigins() []*SettingOrigin {
+	if x != nil {
+		return x.Origins
+	}
+	return nil
+}
+
+func (x *Access) GetMerged() []string {
+	if x != nil {
+		return x.Merged
+	}
+	return nil
+}
+
+// SettingOrigin names the access table from which a setting comes, or in which it was deleted.
+type SettingOrigin struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// kind is the kind of the setting.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// name is that of the setting. Empty: all settings of the kind that have no later origin.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// epoch is the epoch of that table.
+	Epoch string `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// version is the version of that table.
+	Version       uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettingOrigin) Reset() {
+	*x = SettingOrigin{}
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettingOrigin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettingOrigin) ProtoMessage() {}
+
+func (x *SettingOrigin) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettingOrigin.ProtoReflect.Descriptor instead.
+func (*SettingOrigin) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *SettingOrigin) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *SettingOrigin) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SettingOrigin) GetEpoch() string {
+	if x != nil {
+		return x.Epoch
+	}
+	return ""
+}
+
+func (x *SettingOrigin) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+// RestoreAccess replaces the settings in the table of a restored headquarters, together with their origins.
+type RestoreAccess struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// access has the settings. Its people, budgets and authority are ignored.
+	Access *Access `protobuf:"bytes,1,opt,name=access,proto3" json:"access,omitempty"`
+	// expect is the version on which they are based; 0: none.
+	Expect        uint64 `protobuf:"varint,2,opt,name=expect,proto3" json:"expect,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreAccess) Reset() {
+	*x = RestoreAccess{}
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreAccess) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreAccess) ProtoMessage() {}
+
+func (x *RestoreAccess) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreAccess.ProtoReflect.Descriptor instead.
+func (*RestoreAccess) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *RestoreAccess) GetAccess() *Access {
+	if x != nil {
+		return x.Access
+	}
+	return nil
+}
+
+func (x *RestoreAccess) GetExpect() uint64 {
+	if x != nil {
+		return x.Expect
+	}
+	return 0
+}
+
 // Person is somebody who may not approve under one name what they started under another.
 type Person struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -222,7 +370,7 @@ type Person struct {
 
 func (x *Person) Reset() {
 	*x = Person{}
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[1]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -234,7 +382,7 @@ func (x *Person) String() string {
 func (*Person) ProtoMessage() {}
 
 func (x *Person) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[1]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -247,7 +395,7 @@ func (x *Person) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Person.ProtoReflect.Descriptor instead.
 func (*Person) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{1}
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Person) GetNames() []string {
@@ -275,7 +423,7 @@ type Revocation struct {
 
 func (x *Revocation) Reset() {
 	*x = Revocation{}
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[2]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -287,7 +435,7 @@ func (x *Revocation) String() string {
 func (*Revocation) ProtoMessage() {}
 
 func (x *Revocation) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[2]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -300,7 +448,7 @@ func (x *Revocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Revocation.ProtoReflect.Descriptor instead.
 func (*Revocation) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{2}
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Revocation) GetId() string {
@@ -340,7 +488,7 @@ type Authority struct {
 
 func (x *Authority) Reset() {
 	*x = Authority{}
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[3]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -352,7 +500,7 @@ func (x *Authority) String() string {
 func (*Authority) ProtoMessage() {}
 
 func (x *Authority) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[3]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -365,7 +513,7 @@ func (x *Authority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Authority.ProtoReflect.Descriptor instead.
 func (*Authority) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{3}
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Authority) GetKey() []byte {
@@ -427,7 +575,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[4]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -439,7 +587,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[4]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -452,7 +600,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{4}
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *JoinToken) GetKey() []byte {
@@ -557,7 +705,7 @@ type AddToken struct {
 
 func (x *AddToken) Reset() {
 	*x = AddToken{}
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[5]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -569,7 +717,7 @@ func (x *AddToken) String() string {
 func (*AddToken) ProtoMessage() {}
 
 func (x *AddToken) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[5]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -582,7 +730,7 @@ func (x *AddToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddToken.ProtoReflect.Descriptor instead.
 func (*AddToken) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{5}
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AddToken) GetToken() *JoinToken {
@@ -603,7 +751,7 @@ type DeleteToken struct {
 
 func (x *DeleteToken) Reset() {
 	*x = DeleteToken{}
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[6]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -615,7 +763,7 @@ func (x *DeleteToken) String() string {
 func (*DeleteToken) ProtoMessage() {}
 
 func (x *DeleteToken) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[6]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -628,7 +776,7 @@ func (x *DeleteToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteToken.ProtoReflect.Descriptor instead.
 func (*DeleteToken) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{6}
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DeleteToken) GetKey() []byte {
@@ -656,7 +804,7 @@ type UseToken struct {
 
 func (x *UseToken) Reset() {
 	*x = UseToken{}
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[7]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +816,7 @@ func (x *UseToken) String() string {
 func (*UseToken) ProtoMessage() {}
 
 func (x *UseToken) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[7]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +829,7 @@ func (x *UseToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseToken.ProtoReflect.Descriptor instead.
 func (*UseToken) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{7}
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *UseToken) GetKey() []byte {
@@ -726,7 +874,7 @@ type SetRevocation struct {
 
 func (x *SetRevocation) Reset() {
 	*x = SetRevocation{}
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[8]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -738,7 +886,7 @@ func (x *SetRevocation) String() string {
 func (*SetRevocation) ProtoMessage() {}
 
 func (x *SetRevocation) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[8]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -751,7 +899,7 @@ func (x *SetRevocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRevocation.ProtoReflect.Descriptor instead.
 func (*SetRevocation) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SetRevocation) GetRevocation() *Revocation {
@@ -779,7 +927,7 @@ type SetAuthority struct {
 
 func (x *SetAuthority) Reset() {
 	*x = SetAuthority{}
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[9]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -791,7 +939,7 @@ func (x *SetAuthority) String() string {
 func (*SetAuthority) ProtoMessage() {}
 
 func (x *SetAuthority) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[9]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -804,7 +952,7 @@ func (x *SetAuthority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthority.ProtoReflect.Descriptor instead.
 func (*SetAuthority) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SetAuthority) GetAuthority() *Authority {
@@ -834,7 +982,7 @@ type AccessBinding struct {
 
 func (x *AccessBinding) Reset() {
 	*x = AccessBinding{}
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[10]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -846,7 +994,7 @@ func (x *AccessBinding) String() string {
 func (*AccessBinding) ProtoMessage() {}
 
 func (x *AccessBinding) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[10]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -859,7 +1007,7 @@ func (x *AccessBinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessBinding.ProtoReflect.Descriptor instead.
 func (*AccessBinding) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{10}
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AccessBinding) GetRole() string {
@@ -911,7 +1059,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[11]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +1071,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[11]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +1084,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{11}
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Grant) GetGroups() []string {
@@ -967,7 +1115,7 @@ type SetAccess struct {
 
 func (x *SetAccess) Reset() {
 	*x = SetAccess{}
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[12]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -979,7 +1127,7 @@ func (x *SetAccess) String() string {
 func (*SetAccess) ProtoMessage() {}
 
 func (x *SetAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_catalog_v1_access_proto_msgTypes[12]
+	mi := &file_fanout_catalog_v1_access_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -992,7 +1140,7 @@ func (x *SetAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccess.ProtoReflect.Descriptor instead.
 func (*SetAccess) Descriptor() ([]byte, []int) {
-	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{12}
+	return file_fanout_catalog_v1_access_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SetAccess) GetAccess() *Access {
@@ -1013,7 +1161,7 @@ var File_fanout_catalog_v1_access_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x1efanout/catalog/v1/access.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc7\x05\n" +
+	"\x1efanout/catalog/v1/access.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9d\x06\n" +
 	"\x06Access\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12<\n" +
 	"\bbindings\x18\x02 \x03(\v2 .fanout.catalog.v1.AccessBindingR\bbindings\x120\n" +
@@ -1033,7 +1181,17 @@ const file_fanout_catalog_v1_access_proto_rawDesc = "" +
 	"\rgroup_configs\x18< \x01(\fR\fgroupConfigs\x12\x12\n" +
 	"\x04pull\x18F \x01(\fR\x04pull\x12\x1f\n" +
 	"\vpull_hashes\x18G \x03(\fR\n" +
-	"pullHashes\"\x1e\n" +
+	"pullHashes\x12;\n" +
+	"\aorigins\x18\xaa\x01 \x03(\v2 .fanout.catalog.v1.SettingOriginR\aorigins\x12\x17\n" +
+	"\x06merged\x18\xab\x01 \x03(\tR\x06merged\"g\n" +
+	"\rSettingOrigin\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\tR\x05epoch\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\x04R\aversion\"Z\n" +
+	"\rRestoreAccess\x121\n" +
+	"\x06access\x18\x01 \x01(\v2\x19.fanout.catalog.v1.AccessR\x06access\x12\x16\n" +
+	"\x06expect\x18\x02 \x01(\x04R\x06expect\"\x1e\n" +
 	"\x06Person\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"X\n" +
 	"\n" +
@@ -1104,50 +1262,54 @@ func file_fanout_catalog_v1_access_proto_rawDescGZIP() []byte {
 	return file_fanout_catalog_v1_access_proto_rawDescData
 }
 
-var file_fanout_catalog_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_fanout_catalog_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_fanout_catalog_v1_access_proto_goTypes = []any{
 	(*Access)(nil),                // 0: fanout.catalog.v1.Access
-	(*Person)(nil),                // 1: fanout.catalog.v1.Person
-	(*Revocation)(nil),            // 2: fanout.catalog.v1.Revocation
-	(*Authority)(nil),             // 3: fanout.catalog.v1.Authority
-	(*JoinToken)(nil),             // 4: fanout.catalog.v1.JoinToken
-	(*AddToken)(nil),              // 5: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 6: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 7: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 8: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 9: fanout.catalog.v1.SetAuthority
-	(*AccessBinding)(nil),         // 10: fanout.catalog.v1.AccessBinding
-	(*Grant)(nil),                 // 11: fanout.catalog.v1.Grant
-	(*SetAccess)(nil),             // 12: fanout.catalog.v1.SetAccess
-	(*timestamppb.Timestamp)(nil), // 13: google.protobuf.Timestamp
-	(*Signature)(nil),             // 14: fanout.catalog.v1.Signature
-	(*Budget)(nil),                // 15: fanout.catalog.v1.Budget
-	(*durationpb.Duration)(nil),   // 16: google.protobuf.Duration
+	(*SettingOrigin)(nil),         // 1: fanout.catalog.v1.SettingOrigin
+	(*RestoreAccess)(nil),         // 2: fanout.catalog.v1.RestoreAccess
+	(*Person)(nil),                // 3: fanout.catalog.v1.Person
+	(*Revocation)(nil),            // 4: fanout.catalog.v1.Revocation
+	(*Authority)(nil),             // 5: fanout.catalog.v1.Authority
+	(*JoinToken)(nil),             // 6: fanout.catalog.v1.JoinToken
+	(*AddToken)(nil),              // 7: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 8: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 9: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 10: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 11: fanout.catalog.v1.SetAuthority
+	(*AccessBinding)(nil),         // 12: fanout.catalog.v1.AccessBinding
+	(*Grant)(nil),                 // 13: fanout.catalog.v1.Grant
+	(*SetAccess)(nil),             // 14: fanout.catalog.v1.SetAccess
+	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(*Signature)(nil),             // 16: fanout.catalog.v1.Signature
+	(*Budget)(nil),                // 17: fanout.catalog.v1.Budget
+	(*durationpb.Duration)(nil),   // 18: google.protobuf.Duration
 }
 var file_fanout_catalog_v1_access_proto_depIdxs = []int32{
-	10, // 0: fanout.catalog.v1.Access.bindings:type_name -> fanout.catalog.v1.AccessBinding
-	11, // 1: fanout.catalog.v1.Access.grants:type_name -> fanout.catalog.v1.Grant
-	13, // 2: fanout.catalog.v1.Access.changed_at:type_name -> google.protobuf.Timestamp
-	14, // 3: fanout.catalog.v1.Access.signature:type_name -> fanout.catalog.v1.Signature
-	2,  // 4: fanout.catalog.v1.Access.revocations:type_name -> fanout.catalog.v1.Revocation
-	3,  // 5: fanout.catalog.v1.Access.authority:type_name -> fanout.catalog.v1.Authority
-	1,  // 6: fanout.catalog.v1.Access.people:type_name -> fanout.catalog.v1.Person
-	15, // 7: fanout.catalog.v1.Access.budgets:type_name -> fanout.catalog.v1.Budget
-	13, // 8: fanout.catalog.v1.Revocation.at:type_name -> google.protobuf.Timestamp
-	13, // 9: fanout.catalog.v1.Authority.changed_at:type_name -> google.protobuf.Timestamp
-	13, // 10: fanout.catalog.v1.JoinToken.ends_at:type_name -> google.protobuf.Timestamp
-	13, // 11: fanout.catalog.v1.JoinToken.created_at:type_name -> google.protobuf.Timestamp
-	13, // 12: fanout.catalog.v1.JoinToken.creator_certified_at:type_name -> google.protobuf.Timestamp
-	16, // 13: fanout.catalog.v1.JoinToken.certificate_lifetime:type_name -> google.protobuf.Duration
-	4,  // 14: fanout.catalog.v1.AddToken.token:type_name -> fanout.catalog.v1.JoinToken
-	2,  // 15: fanout.catalog.v1.SetRevocation.revocation:type_name -> fanout.catalog.v1.Revocation
-	3,  // 16: fanout.catalog.v1.SetAuthority.authority:type_name -> fanout.catalog.v1.Authority
-	0,  // 17: fanout.catalog.v1.SetAccess.access:type_name -> fanout.catalog.v1.Access
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	12, // 0: fanout.catalog.v1.Access.bindings:type_name -> fanout.catalog.v1.AccessBinding
+	13, // 1: fanout.catalog.v1.Access.grants:type_name -> fanout.catalog.v1.Grant
+	15, // 2: fanout.catalog.v1.Access.changed_at:type_name -> google.protobuf.Timestamp
+	16, // 3: fanout.catalog.v1.Access.signature:type_name -> fanout.catalog.v1.Signature
+	4,  // 4: fanout.catalog.v1.Access.revocations:type_name -> fanout.catalog.v1.Revocation
+	5,  // 5: fanout.catalog.v1.Access.authority:type_name -> fanout.catalog.v1.Authority
+	3,  // 6: fanout.catalog.v1.Access.people:type_name -> fanout.catalog.v1.Person
+	17, // 7: fanout.catalog.v1.Access.budgets:type_name -> fanout.catalog.v1.Budget
+	1,  // 8: fanout.catalog.v1.Access.origins:type_name -> fanout.catalog.v1.SettingOrigin
+	0,  // 9: fanout.catalog.v1.RestoreAccess.access:type_name -> fanout.catalog.v1.Access
+	15, // 10: fanout.catalog.v1.Revocation.at:type_name -> google.protobuf.Timestamp
+	15, // 11: fanout.catalog.v1.Authority.changed_at:type_name -> google.protobuf.Timestamp
+	15, // 12: fanout.catalog.v1.JoinToken.ends_at:type_name -> google.protobuf.Timestamp
+	15, // 13: fanout.catalog.v1.JoinToken.created_at:type_name -> google.protobuf.Timestamp
+	15, // 14: fanout.catalog.v1.JoinToken.creator_certified_at:type_name -> google.protobuf.Timestamp
+	18, // 15: fanout.catalog.v1.JoinToken.certificate_lifetime:type_name -> google.protobuf.Duration
+	6,  // 16: fanout.catalog.v1.AddToken.token:type_name -> fanout.catalog.v1.JoinToken
+	4,  // 17: fanout.catalog.v1.SetRevocation.revocation:type_name -> fanout.catalog.v1.Revocation
+	5,  // 18: fanout.catalog.v1.SetAuthority.authority:type_name -> fanout.catalog.v1.Authority
+	0,  // 19: fanout.catalog.v1.SetAccess.access:type_name -> fanout.catalog.v1.Access
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_access_proto_init() }
@@ -1163,7 +1325,7 @@ func file_fanout_catalog_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_access_proto_rawDesc), len(file_fanout_catalog_v1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -2507,6 +2507,7 @@ type Change struct {
 	//	*Change_NoteEpisodes
 	//	*Change_SetRecovery
 	//	*Change_TakeBack
+	//	*Change_RestoreAccess
 	Kind          isChange_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2945,6 +2946,15 @@ func (x *Change) GetTakeBack() *TakeBack {
 	return nil
 }
 
+func (x *Change) GetRestoreAccess() *RestoreAccess {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_RestoreAccess); ok {
+			return x.RestoreAccess
+		}
+	}
+	return nil
+}
+
 type isChange_Kind interface {
 	isChange_Kind()
 }
@@ -3170,6 +3180,11 @@ type Change_TakeBack struct {
 	TakeBack *TakeBack `protobuf:"bytes,151,opt,name=take_back,json=takeBack,proto3,oneof"`
 }
 
+type Change_RestoreAccess struct {
+	// restore_access needs feature level 10.
+	RestoreAccess *RestoreAccess `protobuf:"bytes,170,opt,name=restore_access,json=restoreAccess,proto3,oneof"`
+}
+
 func (*Change_Found) isChange_Kind() {}
 
 func (*Change_Publish) isChange_Kind() {}
@@ -3257,6 +3272,8 @@ func (*Change_NoteEpisodes) isChange_Kind() {}
 func (*Change_SetRecovery) isChange_Kind() {}
 
 func (*Change_TakeBack) isChange_Kind() {}
+
+func (*Change_RestoreAccess) isChange_Kind() {}
 
 // ApplySettings changes settings of several kinds in one step. It is refused as a whole if one of its changes is
 // refused, or if the settings are no longer those that its author has read.
@@ -10186,7 +10203,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05level\x18\x04 \x01(\rR\x05level\x12!\n" +
 	"\ftime_doubted\x18\x05 \x01(\bR\vtimeDoubted\x12\x1a\n" +
 	"\bchecksum\x18\n" +
-	" \x01(\tR\bchecksum\"\xca\x17\n" +
+	" \x01(\tR\bchecksum\"\x96\x18\n" +
 	"\x06Change\x120\n" +
 	"\x05found\x18\x01 \x01(\v2\x18.fanout.catalog.v1.FoundH\x00R\x05found\x126\n" +
 	"\apublish\x18\x02 \x01(\v2\x1a.fanout.catalog.v1.PublishH\x00R\apublish\x12<\n" +
@@ -10236,7 +10253,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\fnote_freezes\x18\x82\x01 \x01(\v2\x1e.fanout.catalog.v1.NoteFreezesH\x00R\vnoteFreezes\x12G\n" +
 	"\rnote_episodes\x18\x8c\x01 \x01(\v2\x1f.fanout.catalog.v1.NoteEpisodesH\x00R\fnoteEpisodes\x12D\n" +
 	"\fset_recovery\x18\x96\x01 \x01(\v2\x1e.fanout.catalog.v1.SetRecoveryH\x00R\vsetRecovery\x12;\n" +
-	"\ttake_back\x18\x97\x01 \x01(\v2\x1b.fanout.catalog.v1.TakeBackH\x00R\btakeBackB\x06\n" +
+	"\ttake_back\x18\x97\x01 \x01(\v2\x1b.fanout.catalog.v1.TakeBackH\x00R\btakeBack\x12J\n" +
+	"\x0erestore_access\x18\xaa\x01 \x01(\v2 .fanout.catalog.v1.RestoreAccessH\x00R\rrestoreAccessB\x06\n" +
 	"\x04kind\"\xbf\x01\n" +
 	"\rApplySettings\x123\n" +
 	"\achanges\x18\x01 \x03(\v2\x19.fanout.catalog.v1.ChangeR\achanges\x12%\n" +
@@ -10986,10 +11004,11 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*SetRateOverride)(nil),       // 122: fanout.catalog.v1.SetRateOverride
 	(*SetPullAccess)(nil),         // 123: fanout.catalog.v1.SetPullAccess
 	(*NoteEpisodes)(nil),          // 124: fanout.catalog.v1.NoteEpisodes
-	(*Episode)(nil),               // 125: fanout.catalog.v1.Episode
-	(*Access)(nil),                // 126: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 127: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 128: fanout.catalog.v1.RateOverride
+	(*RestoreAccess)(nil),         // 125: fanout.catalog.v1.RestoreAccess
+	(*Episode)(nil),               // 126: fanout.catalog.v1.Episode
+	(*Access)(nil),                // 127: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 128: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 129: fanout.catalog.v1.RateOverride
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	4,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
@@ -11083,168 +11102,169 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	124, // 88: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
 	106, // 89: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
 	107, // 90: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
-	30,  // 91: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
-	69,  // 92: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
-	33,  // 93: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	5,   // 94: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	4,   // 95: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 96: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	112, // 97: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	112, // 98: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	37,  // 99: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	112, // 100: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	4,   // 101: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	104, // 102: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
-	5,   // 103: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	8,   // 104: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	9,   // 105: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	16,  // 106: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	14,  // 107: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	101, // 108: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	8,   // 109: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	16,  // 110: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	8,   // 111: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	16,  // 112: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	17,  // 113: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	18,  // 114: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	27,  // 115: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	4,   // 116: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	112, // 117: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	112, // 118: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	112, // 119: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	49,  // 120: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	112, // 121: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	5,   // 122: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	27,  // 123: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	9,   // 124: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	70,  // 125: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	69,  // 126: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	95,  // 127: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	74,  // 128: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	105, // 129: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
-	59,  // 130: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	5,   // 131: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	17,  // 132: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	27,  // 133: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	61,  // 134: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	60,  // 135: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	49,  // 136: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	52,  // 137: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	70,  // 138: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	90,  // 139: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	95,  // 140: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
-	101, // 141: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
-	125, // 142: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
-	8,   // 143: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	9,   // 144: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	112, // 145: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	18,  // 146: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	16,  // 147: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	69,  // 148: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	95,  // 149: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	95,  // 150: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	41,  // 151: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	42,  // 152: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	126, // 153: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	127, // 154: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	92,  // 155: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	74,  // 156: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	90,  // 157: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	76,  // 158: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	128, // 159: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	14,  // 160: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	105, // 161: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
-	63,  // 162: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	113, // 163: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	64,  // 164: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	64,  // 165: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	67,  // 166: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	113, // 167: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	111, // 168: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	65,  // 169: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	66,  // 170: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	113, // 171: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	113, // 172: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	4,   // 173: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 174: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	113, // 175: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	71,  // 176: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	62,  // 177: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	77,  // 178: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	81,  // 179: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	112, // 180: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	112, // 181: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	83,  // 182: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	73,  // 183: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	75,  // 184: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	71,  // 185: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	4,   // 186: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 187: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	72,  // 188: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	1,   // 189: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	112, // 190: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	73,  // 191: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	112, // 192: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	112, // 193: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	78,  // 194: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	75,  // 195: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	112, // 196: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	112, // 197: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	113, // 198: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	79,  // 199: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	78,  // 200: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	112, // 201: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	113, // 202: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	113, // 203: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	112, // 204: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	80,  // 205: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	112, // 206: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	112, // 207: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	112, // 208: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	113, // 209: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	82,  // 210: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 211: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	112, // 212: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	112, // 213: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	112, // 214: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	2,   // 215: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	70,  // 216: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	88,  // 217: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	89,  // 218: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	113, // 219: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	87,  // 220: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 221: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	113, // 222: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	80,  // 223: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	112, // 224: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	90,  // 225: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	112, // 226: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	69,  // 227: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	69,  // 228: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	112, // 229: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	112, // 230: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	96,  // 231: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	112, // 232: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	97,  // 233: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	95,  // 234: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	95,  // 235: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	95,  // 236: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	101, // 237: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	102, // 238: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	103, // 239: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	5,   // 240: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	112, // 241: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	112, // 242: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	3,   // 243: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
-	105, // 244: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
-	105, // 245: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
-	5,   // 246: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
-	104, // 247: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
-	248, // [248:248] is the sub-list for method output_type
-	248, // [248:248] is the sub-list for method input_type
-	248, // [248:248] is the sub-list for extension type_name
-	248, // [248:248] is the sub-list for extension extendee
-	0,   // [0:248] is the sub-list for field type_name
+	125, // 91: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
+	30,  // 92: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
+	69,  // 93: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
+	33,  // 94: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	5,   // 95: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	4,   // 96: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 97: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	112, // 98: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	112, // 99: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	37,  // 100: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	112, // 101: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	4,   // 102: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	104, // 103: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
+	5,   // 104: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	8,   // 105: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	9,   // 106: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	16,  // 107: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	14,  // 108: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	101, // 109: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	8,   // 110: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	16,  // 111: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	8,   // 112: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	16,  // 113: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	17,  // 114: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	18,  // 115: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	27,  // 116: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	4,   // 117: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	112, // 118: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	112, // 119: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	112, // 120: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	49,  // 121: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	112, // 122: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	5,   // 123: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	27,  // 124: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	9,   // 125: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	70,  // 126: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	69,  // 127: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	95,  // 128: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	74,  // 129: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	105, // 130: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
+	59,  // 131: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	5,   // 132: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	17,  // 133: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	27,  // 134: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	61,  // 135: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	60,  // 136: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	49,  // 137: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	52,  // 138: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	70,  // 139: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	90,  // 140: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	95,  // 141: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
+	101, // 142: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
+	126, // 143: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
+	8,   // 144: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	9,   // 145: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	112, // 146: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	18,  // 147: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	16,  // 148: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	69,  // 149: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	95,  // 150: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	95,  // 151: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	41,  // 152: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	42,  // 153: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	127, // 154: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	128, // 155: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	92,  // 156: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	74,  // 157: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	90,  // 158: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	76,  // 159: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	129, // 160: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	14,  // 161: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	105, // 162: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
+	63,  // 163: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	113, // 164: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	64,  // 165: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	64,  // 166: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	67,  // 167: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	113, // 168: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	111, // 169: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	65,  // 170: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	66,  // 171: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	113, // 172: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	113, // 173: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	4,   // 174: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 175: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	113, // 176: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	71,  // 177: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	62,  // 178: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	77,  // 179: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	81,  // 180: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	112, // 181: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	112, // 182: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	83,  // 183: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	73,  // 184: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	75,  // 185: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	71,  // 186: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	4,   // 187: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 188: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	72,  // 189: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	1,   // 190: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	112, // 191: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	73,  // 192: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	112, // 193: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	112, // 194: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	78,  // 195: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	75,  // 196: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	112, // 197: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	112, // 198: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	113, // 199: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	79,  // 200: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	78,  // 201: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	112, // 202: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	113, // 203: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	113, // 204: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	112, // 205: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	80,  // 206: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	112, // 207: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	112, // 208: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	112, // 209: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	113, // 210: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	82,  // 211: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 212: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	112, // 213: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	112, // 214: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	112, // 215: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	2,   // 216: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	70,  // 217: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	88,  // 218: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	89,  // 219: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	113, // 220: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	87,  // 221: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 222: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	113, // 223: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	80,  // 224: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	112, // 225: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	90,  // 226: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	112, // 227: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	69,  // 228: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	69,  // 229: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	112, // 230: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	112, // 231: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	96,  // 232: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	112, // 233: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	97,  // 234: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	95,  // 235: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	95,  // 236: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	95,  // 237: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	101, // 238: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	102, // 239: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	103, // 240: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	5,   // 241: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	112, // 242: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	112, // 243: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	3,   // 244: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
+	105, // 245: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
+	105, // 246: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
+	5,   // 247: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
+	104, // 248: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
+	249, // [249:249] is the sub-list for method output_type
+	249, // [249:249] is the sub-list for method input_type
+	249, // [249:249] is the sub-list for extension type_name
+	249, // [249:249] is the sub-list for extension extendee
+	0,   // [0:249] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -11303,6 +11323,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_NoteEpisodes)(nil),
 		(*Change_SetRecovery)(nil),
 		(*Change_TakeBack)(nil),
+		(*Change_RestoreAccess)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[35].OneofWrappers = []any{}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[54].OneofWrappers = []any{

@@ -33,8 +33,13 @@ type PullAccess struct {
 	// projects_unknown means that headquarters was restored, and its Harbor has not listed its projects since. Each site
 	// then keeps the list that it has.
 	ProjectsUnknown bool `protobuf:"varint,3,opt,name=projects_unknown,json=projectsUnknown,proto3" json:"projects_unknown,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// projects_restored means that public_projects is from before a restore, and was not compared with Harbor since.
+	ProjectsRestored bool `protobuf:"varint,170,opt,name=projects_restored,json=projectsRestored,proto3" json:"projects_restored,omitempty"`
+	// withheld_projects were private before a restore, and have been public in Harbor ever since. They count as private,
+	// since Harbor may come from an older backup.
+	WithheldProjects []string `protobuf:"bytes,171,rep,name=withheld_projects,json=withheldProjects,proto3" json:"withheld_projects,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PullAccess) Reset() {
@@ -86,6 +91,20 @@ func (x *PullAccess) GetProjectsUnknown() bool {
 		return x.ProjectsUnknown
 	}
 	return false
+}
+
+func (x *PullAccess) GetProjectsRestored() bool {
+	if x != nil {
+		return x.ProjectsRestored
+	}
+	return false
+}
+
+func (x *PullAccess) GetWithheldProjects() []string {
+	if x != nil {
+		return x.WithheldProjects
+	}
+	return nil
 }
 
 // PullAccount may pull some repositories from the registries of some groups, and do nothing else.
@@ -293,12 +312,14 @@ var File_fanout_catalog_v1_pull_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_pull_proto_rawDesc = "" +
 	"\n" +
-	"\x1cfanout/catalog/v1/pull.proto\x12\x11fanout.catalog.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9c\x01\n" +
+	"\x1cfanout/catalog/v1/pull.proto\x12\x11fanout.catalog.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf8\x01\n" +
 	"\n" +
 	"PullAccess\x12'\n" +
 	"\x0fpublic_projects\x18\x01 \x03(\tR\x0epublicProjects\x12:\n" +
 	"\baccounts\x18\x02 \x03(\v2\x1e.fanout.catalog.v1.PullAccountR\baccounts\x12)\n" +
-	"\x10projects_unknown\x18\x03 \x01(\bR\x0fprojectsUnknown\"\x96\x01\n" +
+	"\x10projects_unknown\x18\x03 \x01(\bR\x0fprojectsUnknown\x12,\n" +
+	"\x11projects_restored\x18\xaa\x01 \x01(\bR\x10projectsRestored\x12,\n" +
+	"\x11withheld_projects\x18\xab\x01 \x03(\tR\x10withheldProjects\"\x96\x01\n" +
 	"\vPullAccount\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x12\"\n" +

@@ -57,6 +57,11 @@ func (s *SettingsHandlers) applySettings(
 	if err != nil {
 		return nil, err
 	}
+	if !req.GetDryRun() {
+		if err := s.confirm(ctx, req); err != nil {
+			return nil, changeStatus(err)
+		}
+	}
 	resp.Warnings, resp.RemovedProtections, resp.Effects = c.warnings, c.removed, c.effects
 	return resp, nil
 }

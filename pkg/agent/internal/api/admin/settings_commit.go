@@ -6,9 +6,12 @@ import (
 	"fmt"
 
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
@@ -42,6 +45,32 @@ func (s *SettingsHandlers) commit(ctx context.Context, actor string, edit settin
 		}
 		s.announce(c.draft, actor)
 		return c, nil
+	}
+}
+
+// confirm makes the applied documents replace those that groups have kept since a restore, even if they have not changed
+// at headquarters. If it fails, the groups keep theirs until the call is repeated.
+func (s *SettingsHandlers) confirm(ctx context.Context, req *adminv1.ApplySettingsRequest) error {
+	for tries := 0; ; tries++ {
+		before := s.Node.Catalog().Access()
+		next := proto.CloneOf(before)
+		if req.GetAccess() != nil {
+			recovery.Confirm(next, recovery.Roles, "")
+		}
+		if req.GetPruneAll() || req.GetPrune() && len(req.GetGroups()) > 0 {
+			recovery.Confirm(next, recovery.Groups, "")
+		}
+		for _, doc := range req.GetGroups() {
+			recovery.Confirm(next, recovery.Groups, doc.GetName())
+		}
+		if proto.Equal(before, next) {
+			return nil
+		}
+		err := s.Node.Change(ctx, before.GetChangedBy(), &catalogv1.Change{Kind: &catalogv1.Change_RestoreAccess{
+			RestoreAccess: &catalogv1.RestoreAccess{Access: next, Expect: before.GetVersion()}}})
+		if !errors.Is(err, catalog.ErrConflict) || !wait.Sleep(ctx, keeper.ChangedWait(s.Env, tries)) {
+			return err
+		}
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/rules/pull"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
@@ -31,6 +32,13 @@ func WantedTable(snap *catalog.Snapshot, headquarters string, sites []*treev1.Si
 		return table.WithProjects(nil)
 	}
 	if AwaitsHarbor(headquarters, sites) {
+		return table, nil
+	}
+	// The groups may still return a newer list. And a successor without a Harbor has no other.
+	hasAnswer := slices.ContainsFunc(sites, func(h *treev1.SiteHealth) bool {
+		return h.GetGroup() == headquarters && h.GetProjects() != nil
+	})
+	if table.ProjectsRestored && (recovery.IsPending(snap.Recovery()) || !hasAnswer) {
 		return table, nil
 	}
 	var public, private []string

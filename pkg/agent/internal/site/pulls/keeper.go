@@ -187,7 +187,8 @@ func (k *Keeper) follow(snap *catalog.Snapshot) file {
 		next.PublicProjects = current.PublicProjects
 	}
 
-	// A new or restored headquarters may lack the settings by accident. Only an admin opens a registry again.
+	// A new headquarters may lack the settings by accident. So may a restored one, if this group has lost its own table.
+	// Only an admin opens a registry again.
 	hasSetting := proto.Size(pull.Setting(snap.GroupConfigs(), k.group)) > 0
 	wasDamaged := current.Epoch == ""
 	if sameEpoch || hasSetting || wasDamaged || !current.Closes() {

@@ -1,9 +1,13 @@
 package causes
 
 import (
+	"strings"
+
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/pull"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -71,4 +75,29 @@ func PolicyLost(repositories []string) *treev1.Trouble {
 	return New(cause.PolicyLost,
 		sentence.New("policy-lost", "pushes to %s wait, since the restore may have lost a policy", sentence.List(repositories, maxNamedHeld)),
 		sentence.New("fix-policy-lost", "apply your policies again; if none is missing, run: fanoutctl restore --finish --without-policies"))
+}
+
+// NewerSettings is the problem of settings that stay as they were before a restore, until a person decides. It returns nil
+// if a group's catalog has none.
+func NewerSettings(snap *catalog.Snapshot, group string) *treev1.Trouble {
+	table := snap.Access()
+	if !snap.Founded() && len(table.GetMerged()) > 0 {
+		return New(cause.NewerThanBackup,
+			sentence.New("settings-newer-than-backup", "%s keeps settings that are newer than the backup from which "+
+				"headquarters was restored: %s", group, strings.Join(table.GetMerged(), ", ")),
+			sentence.New("fix-settings-newer-than-backup", "apply the current files at headquarters, and repeat the other "+
+				"changes there; or, to give up all newer settings and tags, run at %s: fanoutctl epoch accept --move-back", group))
+	}
+	if !snap.Founded() || len(table.GetOrigins()) == 0 {
+		return nil
+	}
+	withheld := pull.TableOf(table).WithheldProjects
+	if len(withheld) == 0 {
+		return nil
+	}
+	return New(cause.NewerThanBackup,
+		sentence.New("projects-withheld", "these projects are public in Harbor, but were not before the restore, so the "+
+			"groups still require a login: %s", phrase.List(withheld, 10)),
+		sentence.New("fix-projects-withheld", "make them private in Harbor; to open one, make it public again when this "+
+			"problem no longer names it"))
 }

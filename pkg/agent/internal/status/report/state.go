@@ -117,6 +117,7 @@ func (r *Health) setPendingProblem(h *treev1.SiteHealth, pending *Tally, sweepEr
 // setProgress sets the state if nothing is wrong.
 func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 	head := r.Node.Roster().Head
+	newerSettings := causes.NewerSettings(r.Node.Catalog(), r.Config.Group)
 	switch {
 	case h.GetStarting():
 		setState(h, states.SiteUnknown, sentence.New("starting", "the agent has just started, and reads the log of its group"))
@@ -133,6 +134,9 @@ func (r *Health) setProgress(h *treev1.SiteHealth, pending *Tally) {
 		id, p, _ := pending.drifted.Min()
 		h.Trouble = causes.PendingProblem(p)
 		setState(h, states.Degraded, describeDrift(id, p, pending.drifted.Len()))
+	case newerSettings != nil:
+		h.Trouble = newerSettings
+		setState(h, states.Degraded, causes.Summary(newerSettings))
 	case h.GetRevision()+1 == head:
 		setState(h, states.Behind, sentence.New("revision-behind", "%s revision behind", 1))
 	case h.GetRevision() < head:

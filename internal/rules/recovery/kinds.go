@@ -1,0 +1,219 @@
+package recovery
+
+import (
+	"crypto/sha256"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	"github.com/fanout-io/fanout/internal/names/revocation"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// The kinds of settings in an access table. Tables store these names, and people read them.
+const (
+	Groups      = "Group documents"
+	Cutovers    = "Harbor cutovers"
+	Projects    = "public projects"
+	Accounts    = "pull accounts"
+	Revocations = "revocations"
+	Roles       = "roles and grants"
+)
+
+// setting is the smallest part of an access table that has its own version.
+type setting struct {
+	name  string
+	value proto.Message
+}
+
+func (s setting) equal(other setting) bool {
+	return s.name == other.name && proto.Equal(s.value, other.value)
+}
+
+// kind says where an access table has some settings.
+type kind struct {
+	name  string
+	read  func(*catalogv1.Access) []setting // sorted by name, unless their order has a meaning
+	write func(*catalogv1.Access, []setting)
+	// onlyGrows means that a setting stays although a newer table lacks it.
+	onlyGrows bool
+	// mayBeLeftOut reports whether a group may have removed the kind from a table without breaking its signature.
+	mayBeLeftOut func(*catalogv1.Access) bool
+}
+
+// kinds is sorted by name.
+var kinds = []kind{
+	{name: Groups, read: readGroups, write: writeGroups, mayBeLeftOut: func(t *catalogv1.Access) bool {
+		return t.GetSignature() != nil && len(t.GetSignature().GetGroupConfigs()) == 0
+	}},
+	revocationKind(Cutovers),
+	{name: Projects, read: readProjects, write: writeProjects},
+	{name: Accounts, read: readAccounts, write: writeAccounts, onlyGrows: true, mayBeLeftOut: func(t *catalogv1.Access) bool {
+		return len(t.GetPull()) == 0
+	}},
+	revocationKind(Revocations),
+	{name: Roles, read: readRoles, write: writeRoles},
+}
+
+// isDecision reports whether a setting has changed. Headquarters drops revoked secrets by itself, which does not count.
+func (k kind) isDecision(before, after proto.Message) bool {
+	if k.name != Accounts || before == nil {
+		return !proto.Equal(before, after)
+	}
+	if after == nil {
+		return false
+	}
+	was, is := proto.CloneOf(before.(*catalogv1.PullAccount)), after.(*catalogv1.PullAccount)
+	was.Secrets = was.Secrets[max(0, len(was.Secrets)-len(is.Secrets)):]
+	return !proto.Equal(was, is)
+}
+
+func byName(list []setting) map[string]proto.Message {
+	values := map[string]proto.Message{}
+	for _, s := range list {
+		values[s.name] = s.value
+	}
+	return values
+}
+
+func sortByName(list []setting) {
+	slices.SortStableFunc(list, func(x, y setting) int { return strings.Compare(x.name, y.name) })
+}
+
+func valuesOf[T proto.Message](list []setting) (values []T) {
+	for _, s := range list {
+		values = append(values, s.value.(T))
+	}
+	return values
+}
+
+func marshal(m proto.Message) []byte {
+	data, _ := proto.MarshalOptions{Deterministic: true}.Marshal(m) // all of it was decoded before
+	return data
+}
+
+func readRoles(t *catalogv1.Access) []setting {
+	roles := &catalogv1.Access{Bindings: t.GetBindings(), Grants: t.GetGrants(), AllowSelfApproval: t.GetAllowSelfApproval()}
+	return []setting{{value: roles}}
+}
+
+func writeRoles(t *catalogv1.Access, list []setting) {
+	roles := list[0].value.(*catalogv1.Access)
+	t.Bindings, t.Grants, t.AllowSelfApproval, t.Decided = roles.Bindings, roles.Grants, roles.AllowSelfApproval, true
+}
+
+func readGroups(t *catalogv1.Access) (list []setting) {
+	all := &catalogv1.GroupConfigs{}
+	if proto.Unmarshal(t.GetGroupConfigs(), all) != nil {
+		return nil
+	}
+	for _, c := range all.GetConfigs() {
+		list = append(list, setting{c.GetName(), c})
+	}
+	return list
+}
+
+// writeGroups ends an approval of removals, since that was given for other documents or other tags.
+func writeGroups(t *catalogv1.Access, list []setting) {
+	t.GroupConfigs = marshal(&catalogv1.GroupConfigs{Configs: valuesOf[*catalogv1.GroupConfig](list)})
+}
+
+// revocationKind returns one of the two kinds that share the list of revocations.
+func revocationKind(name string) kind {
+	belongs := func(r *catalogv1.Revocation) bool {
+		return strings.HasPrefix(r.GetId(), revocation.CutoverPrefix) == (name == Cutovers)
+	}
+	read := func(t *catalogv1.Access) (list []setting) {
+		for _, r := range t.GetRevocations() {
+			if belongs(r) {
+				list = append(list, setting{r.GetId(), r})
+			}
+		}
+		sortByName(list)
+		return list
+	}
+	write := func(t *catalogv1.Access, list []setting) {
+		t.Revocations = append(slices.DeleteFunc(t.Revocations, belongs), valuesOf[*catalogv1.Revocation](list)...)
+	}
+	return kind{name: name, read: read, write: write, onlyGrows: name == Revocations}
+}
+
+func pullOf(t *catalogv1.Access) *catalogv1.PullAccess {
+	pull := &catalogv1.PullAccess{}
+	if proto.Unmarshal(t.GetPull(), pull) != nil {
+		return &catalogv1.PullAccess{}
+	}
+	return pull
+}
+
+func readProjects(t *catalogv1.Access) (list []setting) {
+	for _, project := range pullOf(t).GetPublicProjects() {
+		list = append(list, setting{project, &emptypb.Empty{}})
+	}
+	return list
+}
+
+func writeProjects(t *catalogv1.Access, list []setting) {
+	pull := pullOf(t)
+	pull.PublicProjects, pull.ProjectsUnknown = nil, false
+	for _, s := range list {
+		pull.PublicProjects = append(pull.PublicProjects, s.name)
+	}
+	t.Pull = marshal(pull)
+}
+
+func readAccounts(t *catalogv1.Access) (list []setting) {
+	for _, a := range pullOf(t).GetAccounts() {
+		list = append(list, setting{a.GetName(), a})
+	}
+	return list
+}
+
+func writeAccounts(t *catalogv1.Access, list []setting) {
+	pull := pullOf(t)
+	pull.Accounts = valuesOf[*catalogv1.PullAccount](list)
+	t.Pull = marshal(pull)
+}
+
+// withoutRevokedSecrets returns a table without the secrets that it or headquarters has revoked, and without the
+// revocations of secrets that headquarters does not have. Nobody could repeat those there.
+func withoutRevokedSecrets(table, headquarters *catalogv1.Access) *catalogv1.Access {
+	revokedBy := func(r *catalogv1.Revocation, a *catalogv1.PullAccount) func(*catalogv1.PullSecret) bool {
+		return func(s *catalogv1.PullSecret) bool {
+			return r.GetId() == revocation.PullAccountPrefix+a.GetName() && !s.GetCreatedAt().AsTime().After(r.GetAt().AsTime())
+		}
+	}
+	table = proto.CloneOf(table)
+	pull, known := pullOf(table), pullOf(headquarters).GetAccounts()
+	for _, r := range slices.Concat(table.GetRevocations(), headquarters.GetRevocations()) {
+		for _, a := range pull.Accounts {
+			a.Secrets = slices.DeleteFunc(a.Secrets, revokedBy(r, a))
+		}
+	}
+	pull.Accounts = slices.DeleteFunc(pull.Accounts, func(a *catalogv1.PullAccount) bool { return len(a.Secrets) == 0 })
+	table.Pull = marshal(pull)
+	table.Revocations = slices.DeleteFunc(table.Revocations, func(r *catalogv1.Revocation) bool {
+		isAffected := func(a *catalogv1.PullAccount) bool { return slices.ContainsFunc(a.GetSecrets(), revokedBy(r, a)) }
+		return strings.HasPrefix(r.GetId(), revocation.PullAccountPrefix) && !slices.ContainsFunc(known, isAffected)
+	})
+	return table
+}
+
+// neededHashes returns those of some hashes whose checksums a table has.
+func neededHashes(table *catalogv1.Access, hashes [][]byte) (needed [][]byte) {
+	bySum := map[string][]byte{}
+	for _, hash := range hashes {
+		sum := sha256.Sum256(hash)
+		bySum[string(sum[:])] = hash
+	}
+	for _, a := range pullOf(table).GetAccounts() {
+		for _, s := range a.GetSecrets() {
+			if hash, found := bySum[string(s.GetHashSum())]; found {
+				needed = append(needed, hash)
+			}
+		}
+	}
+	return needed
+}
