@@ -1283,6 +1283,8 @@ type TreeGroup struct {
 	// open_projects are private at headquarters, but a site of this group serves them without a login, and the settings
 	// don't say that this is meant. Only the leader of headquarters knows them.
 	OpenProjects []string `protobuf:"bytes,170,rep,name=open_projects,json=openProjects,proto3" json:"open_projects,omitempty"`
+	// no_fallback means that there is a group above this group's parent, but no setting lets this group use it.
+	NoFallback bool `protobuf:"varint,220,opt,name=no_fallback,json=noFallback,proto3" json:"no_fallback,omitempty"`
 	// mixed_projects are sorted by name. Only headquarters has them.
 	MixedProjects []*MixedProject `protobuf:"bytes,180,rep,name=mixed_projects,json=mixedProjects,proto3" json:"mixed_projects,omitempty"`
 	// lost_tags are sorted by site. Only headquarters has them.
@@ -1482,6 +1484,13 @@ func (x *TreeGroup) GetOpenProjects() []string {
 		return x.OpenProjects
 	}
 	return nil
+}
+
+func (x *TreeGroup) GetNoFallback() bool {
+	if x != nil {
+		return x.NoFallback
+	}
+	return false
 }
 
 func (x *TreeGroup) GetMixedProjects() []*MixedProject {
@@ -1696,6 +1705,8 @@ type TreeMember struct {
 	RegistryOpen bool `protobuf:"varint,33,opt,name=registry_open,json=registryOpen,proto3" json:"registry_open,omitempty"`
 	// registry_open_since is since when that is known. Absent if registry_open is not set, or if not known.
 	RegistryOpenSince *timestamppb.Timestamp `protobuf:"bytes,36,opt,name=registry_open_since,json=registryOpenSince,proto3" json:"registry_open_since,omitempty"`
+	// safekeeping is as in the site's health.
+	Safekeeping *v1.Safekeeping `protobuf:"bytes,220,opt,name=safekeeping,proto3" json:"safekeeping,omitempty"`
 	// faults describe settings that can't do what their author meant, each with its fix.
 	Faults []string `protobuf:"bytes,120,rep,name=faults,proto3" json:"faults,omitempty"`
 	// shadow is set if the site is in shadow mode.
@@ -1931,6 +1942,13 @@ func (x *TreeMember) GetRegistryOpen() bool {
 func (x *TreeMember) GetRegistryOpenSince() *timestamppb.Timestamp {
 	if x != nil {
 		return x.RegistryOpenSince
+	}
+	return nil
+}
+
+func (x *TreeMember) GetSafekeeping() *v1.Safekeeping {
+	if x != nil {
+		return x.Safekeeping
 	}
 	return nil
 }
@@ -14365,7 +14383,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vunpublished\x18\x14 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\vunpublished\x12+\n" +
 	"\x11unpublished_total\x18\x15 \x01(\x04R\x10unpublishedTotal\x126\n" +
 	"\x06unread\x18\x16 \x03(\v2\x1e.fanout.tree.v1.UnreadRegistryR\x06unread\x12F\n" +
-	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\xfb\a\n" +
+	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\x9d\b\n" +
 	"\tTreeGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -14393,7 +14411,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x0edetached_since\x18\x18 \x01(\v2\x1a.google.protobuf.TimestampR\rdetachedSince\x12\x18\n" +
 	"\aanswers\x18\x19 \x01(\bR\aanswers\x12!\n" +
 	"\fdisplay_name\x18\x1e \x01(\tR\vdisplayName\x12$\n" +
-	"\ropen_projects\x18\xaa\x01 \x03(\tR\fopenProjects\x12E\n" +
+	"\ropen_projects\x18\xaa\x01 \x03(\tR\fopenProjects\x12 \n" +
+	"\vno_fallback\x18\xdc\x01 \x01(\bR\n" +
+	"noFallback\x12E\n" +
 	"\x0emixed_projects\x18\xb4\x01 \x03(\v2\x1d.fanout.admin.v1.MixedProjectR\rmixedProjects\x127\n" +
 	"\tlost_tags\x18\xb5\x01 \x03(\v2\x19.fanout.admin.v1.LostTagsR\blostTags\x12#\n" +
 	"\n" +
@@ -14411,7 +14431,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x17\n" +
 	"\akept_at\x18\x03 \x03(\tR\x06keptAt\x120\n" +
-	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xc5\r\n" +
+	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x85\x0e\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -14441,7 +14461,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\atrouble\x18\x1f \x01(\v2\x17.fanout.tree.v1.TroubleR\atrouble\x12\x1c\n" +
 	"\tplatforms\x18  \x03(\tR\tplatforms\x12#\n" +
 	"\rregistry_open\x18! \x01(\bR\fregistryOpen\x12J\n" +
-	"\x13registry_open_since\x18$ \x01(\v2\x1a.google.protobuf.TimestampR\x11registryOpenSince\x12\x16\n" +
+	"\x13registry_open_since\x18$ \x01(\v2\x1a.google.protobuf.TimestampR\x11registryOpenSince\x12>\n" +
+	"\vsafekeeping\x18\xdc\x01 \x01(\v2\x1b.fanout.tree.v1.SafekeepingR\vsafekeeping\x12\x16\n" +
 	"\x06faults\x18x \x03(\tR\x06faults\x12.\n" +
 	"\x06shadow\x18\" \x01(\v2\x16.fanout.tree.v1.ShadowR\x06shadow\x12C\n" +
 	"\x0eregistry_names\x18# \x03(\v2\x1c.fanout.tree.v1.RegistryNameR\rregistryNames\x120\n" +
@@ -15664,33 +15685,34 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*v1.UnreadRegistry)(nil),         // 187: fanout.tree.v1.UnreadRegistry
 	(*v11.Freeze)(nil),                // 188: fanout.catalog.v1.Freeze
 	(*v1.Disk)(nil),                   // 189: fanout.tree.v1.Disk
-	(*v1.Shadow)(nil),                 // 190: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),           // 191: fanout.tree.v1.RegistryName
-	(*v1.Expiry)(nil),                 // 192: fanout.tree.v1.Expiry
-	(*v1.Sentence)(nil),               // 193: fanout.tree.v1.Sentence
-	(*v1.AuthorityKeys)(nil),          // 194: fanout.tree.v1.AuthorityKeys
-	(*v1.BlobProgress)(nil),           // 195: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 196: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 197: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 198: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 199: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 200: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 201: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),               // 202: fanout.catalog.v1.Episode
-	(*v1.RecoveryReport)(nil),         // 203: fanout.tree.v1.RecoveryReport
-	(*v11.Partial)(nil),               // 204: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 205: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 206: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 207: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 208: fanout.catalog.v1.FreezeException
-	(*v11.PullAccount)(nil),           // 209: fanout.catalog.v1.PullAccount
-	(*v11.JoinToken)(nil),             // 210: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 211: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),           // 212: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),          // 213: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 214: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 215: fanout.transfer.v1.Priority
-	(*v1.RecoveryOrder)(nil),          // 216: fanout.tree.v1.RecoveryOrder
+	(*v1.Safekeeping)(nil),            // 190: fanout.tree.v1.Safekeeping
+	(*v1.Shadow)(nil),                 // 191: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),           // 192: fanout.tree.v1.RegistryName
+	(*v1.Expiry)(nil),                 // 193: fanout.tree.v1.Expiry
+	(*v1.Sentence)(nil),               // 194: fanout.tree.v1.Sentence
+	(*v1.AuthorityKeys)(nil),          // 195: fanout.tree.v1.AuthorityKeys
+	(*v1.BlobProgress)(nil),           // 196: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 197: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 198: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 199: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 200: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 201: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 202: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),               // 203: fanout.catalog.v1.Episode
+	(*v1.RecoveryReport)(nil),         // 204: fanout.tree.v1.RecoveryReport
+	(*v11.Partial)(nil),               // 205: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 206: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 207: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 208: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 209: fanout.catalog.v1.FreezeException
+	(*v11.PullAccount)(nil),           // 210: fanout.catalog.v1.PullAccount
+	(*v11.JoinToken)(nil),             // 211: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 212: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),           // 213: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),          // 214: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 215: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 216: fanout.transfer.v1.Priority
+	(*v1.RecoveryOrder)(nil),          // 217: fanout.tree.v1.RecoveryOrder
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
@@ -15724,324 +15746,325 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	184, // 28: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
 	181, // 29: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
 	184, // 30: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	190, // 31: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	191, // 32: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	184, // 33: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	192, // 34: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	193, // 35: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	181, // 36: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
-	194, // 37: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	184, // 38: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
-	19,  // 39: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	185, // 40: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	186, // 41: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	187, // 42: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	184, // 43: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	184, // 44: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	181, // 45: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	184, // 46: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	193, // 47: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	184, // 48: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
-	22,  // 49: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
-	19,  // 50: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	181, // 51: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	184, // 52: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
-	25,  // 53: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	186, // 54: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	193, // 55: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	193, // 56: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	184, // 57: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	184, // 58: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	181, // 59: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	195, // 60: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	184, // 61: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	184, // 62: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
-	26,  // 63: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	193, // 64: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	184, // 65: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	184, // 66: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
-	29,  // 67: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	30,  // 68: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	184, // 69: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	184, // 70: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 71: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	196, // 72: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 73: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
-	21,  // 74: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	197, // 75: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
-	19,  // 76: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	54,  // 77: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	198, // 78: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	199, // 79: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
-	36,  // 80: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
-	41,  // 81: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
-	29,  // 82: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	197, // 83: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	200, // 84: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	201, // 85: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	158, // 86: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	184, // 87: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	184, // 88: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	184, // 89: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	184, // 90: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	193, // 91: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
-	184, // 92: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	182, // 93: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	202, // 94: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	184, // 95: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	184, // 96: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	184, // 97: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	174, // 98: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	41,  // 99: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	184, // 100: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	184, // 101: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	184, // 102: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	184, // 103: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	184, // 104: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	47,  // 105: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	101, // 106: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	54,  // 107: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	55,  // 108: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	55,  // 109: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	184, // 110: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	55,  // 111: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	184, // 112: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	61,  // 113: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	60,  // 114: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	184, // 115: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	41,  // 116: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	41,  // 117: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	200, // 118: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	203, // 119: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	196, // 120: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	196, // 121: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	204, // 122: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	196, // 123: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	84,  // 124: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	85,  // 125: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	86,  // 126: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	87,  // 127: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	95,  // 128: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	175, // 129: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	94,  // 130: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	89,  // 131: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	205, // 132: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	198, // 133: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	102, // 134: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	100, // 135: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	101, // 136: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	98,  // 137: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	184, // 138: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	99,  // 139: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	176, // 140: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	184, // 141: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	95,  // 142: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	106, // 143: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	95,  // 144: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	198, // 145: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	184, // 146: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	111, // 147: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	177, // 148: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	110, // 149: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	178, // 150: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	179, // 151: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
-	19,  // 152: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	198, // 153: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	199, // 154: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	199, // 155: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	199, // 156: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	206, // 157: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	206, // 158: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	207, // 159: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	207, // 160: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	207, // 161: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	184, // 162: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	184, // 163: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	184, // 164: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	208, // 165: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	188, // 166: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	180, // 167: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	188, // 168: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	209, // 169: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
-	209, // 170: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
-	182, // 171: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	182, // 172: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	210, // 173: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	210, // 174: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	211, // 175: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	211, // 176: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	199, // 177: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	148, // 178: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	212, // 179: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	207, // 180: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	150, // 181: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	153, // 182: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	159, // 183: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	116, // 184: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	120, // 185: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	125, // 186: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	156, // 187: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	153, // 188: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	213, // 189: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	213, // 190: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	211, // 191: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	211, // 192: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	214, // 193: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	214, // 194: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	184, // 195: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	165, // 196: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	30,  // 197: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	166, // 198: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	166, // 199: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	167, // 200: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	168, // 201: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	184, // 202: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	214, // 203: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	215, // 204: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	184, // 205: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	184, // 206: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	216, // 207: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
-	203, // 208: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	184, // 209: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	99,  // 210: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	184, // 211: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	8,   // 212: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 213: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	17,  // 214: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	20,  // 215: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	23,  // 216: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	27,  // 217: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	163, // 218: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	145, // 219: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	154, // 220: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	156, // 221: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	147, // 222: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	151, // 223: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	159, // 224: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	161, // 225: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	31,  // 226: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	33,  // 227: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	35,  // 228: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	37,  // 229: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	39,  // 230: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	42,  // 231: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	46,  // 232: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	48,  // 233: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	50,  // 234: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	52,  // 235: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	56,  // 236: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	58,  // 237: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	62,  // 238: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	64,  // 239: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	66,  // 240: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	68,  // 241: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	72,  // 242: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	70,  // 243: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	74,  // 244: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	76,  // 245: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	78,  // 246: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	171, // 247: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
-	169, // 248: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
-	44,  // 249: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	96,  // 250: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	108, // 251: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	112, // 252: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	114, // 253: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	116, // 254: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	118, // 255: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	120, // 256: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	122, // 257: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	125, // 258: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	127, // 259: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	131, // 260: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	132, // 261: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	134, // 262: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	137, // 263: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	139, // 264: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	141, // 265: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	143, // 266: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	129, // 267: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	80,  // 268: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	82,  // 269: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	88,  // 270: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	90,  // 271: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	92,  // 272: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	105, // 273: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	103, // 274: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 275: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 276: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 277: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	10,  // 278: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 279: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	18,  // 280: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	21,  // 281: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	24,  // 282: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	28,  // 283: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	164, // 284: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	146, // 285: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	155, // 286: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	157, // 287: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	149, // 288: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	152, // 289: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	160, // 290: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	162, // 291: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	32,  // 292: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	34,  // 293: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	36,  // 294: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	38,  // 295: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	40,  // 296: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	43,  // 297: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	47,  // 298: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	49,  // 299: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	51,  // 300: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	53,  // 301: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	57,  // 302: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	59,  // 303: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	63,  // 304: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	65,  // 305: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	67,  // 306: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	69,  // 307: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	73,  // 308: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	71,  // 309: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	75,  // 310: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	77,  // 311: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	79,  // 312: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	172, // 313: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
-	170, // 314: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
-	45,  // 315: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	97,  // 316: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	109, // 317: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	113, // 318: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	115, // 319: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	117, // 320: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	119, // 321: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	121, // 322: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	123, // 323: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	126, // 324: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	128, // 325: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	136, // 326: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	133, // 327: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	135, // 328: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	138, // 329: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	140, // 330: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	142, // 331: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	144, // 332: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	130, // 333: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	81,  // 334: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	83,  // 335: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	89,  // 336: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	91,  // 337: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	93,  // 338: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	107, // 339: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	104, // 340: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 341: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 342: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 343: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	278, // [278:344] is the sub-list for method output_type
-	212, // [212:278] is the sub-list for method input_type
-	212, // [212:212] is the sub-list for extension type_name
-	212, // [212:212] is the sub-list for extension extendee
-	0,   // [0:212] is the sub-list for field type_name
+	190, // 31: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	191, // 32: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	192, // 33: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	184, // 34: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	193, // 35: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	194, // 36: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	181, // 37: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
+	195, // 38: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	184, // 39: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	19,  // 40: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	185, // 41: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	186, // 42: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	187, // 43: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	184, // 44: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	184, // 45: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	181, // 46: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	184, // 47: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	194, // 48: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	184, // 49: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	22,  // 50: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
+	19,  // 51: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
+	181, // 52: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	184, // 53: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	25,  // 54: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
+	186, // 55: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	194, // 56: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	194, // 57: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	184, // 58: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	184, // 59: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	181, // 60: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	196, // 61: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	184, // 62: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	184, // 63: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	26,  // 64: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
+	194, // 65: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	184, // 66: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	184, // 67: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	29,  // 68: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	30,  // 69: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
+	184, // 70: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	184, // 71: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	13,  // 72: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
+	197, // 73: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 74: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
+	21,  // 75: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
+	198, // 76: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	19,  // 77: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	54,  // 78: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	199, // 79: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	200, // 80: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	36,  // 81: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
+	41,  // 82: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
+	29,  // 83: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	198, // 84: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	201, // 85: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	202, // 86: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	158, // 87: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	184, // 88: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	184, // 89: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	184, // 90: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	184, // 91: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	194, // 92: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
+	184, // 93: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	182, // 94: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	203, // 95: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	184, // 96: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	184, // 97: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	184, // 98: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	174, // 99: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	41,  // 100: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	184, // 101: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	184, // 102: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	184, // 103: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	184, // 104: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	184, // 105: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	47,  // 106: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	101, // 107: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	54,  // 108: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	55,  // 109: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	55,  // 110: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	184, // 111: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	55,  // 112: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	184, // 113: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	61,  // 114: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	60,  // 115: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	184, // 116: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	41,  // 117: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	41,  // 118: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	201, // 119: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	204, // 120: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	197, // 121: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	197, // 122: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	205, // 123: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	197, // 124: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	84,  // 125: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	85,  // 126: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	86,  // 127: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	87,  // 128: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	95,  // 129: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	175, // 130: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	94,  // 131: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	89,  // 132: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
+	206, // 133: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	199, // 134: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	102, // 135: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	100, // 136: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	101, // 137: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	98,  // 138: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	184, // 139: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	99,  // 140: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	176, // 141: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	184, // 142: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	95,  // 143: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	106, // 144: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	95,  // 145: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	199, // 146: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	184, // 147: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	111, // 148: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	177, // 149: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	110, // 150: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	178, // 151: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	179, // 152: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	19,  // 153: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	199, // 154: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	200, // 155: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	200, // 156: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	200, // 157: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	207, // 158: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	207, // 159: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	208, // 160: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	208, // 161: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	208, // 162: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	184, // 163: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	184, // 164: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	184, // 165: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	209, // 166: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	188, // 167: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	180, // 168: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	188, // 169: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	210, // 170: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
+	210, // 171: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
+	182, // 172: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	182, // 173: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	211, // 174: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	211, // 175: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	212, // 176: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	212, // 177: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	200, // 178: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	148, // 179: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	213, // 180: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	208, // 181: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	150, // 182: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	153, // 183: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	159, // 184: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	116, // 185: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	120, // 186: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	125, // 187: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	156, // 188: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	153, // 189: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	214, // 190: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	214, // 191: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	212, // 192: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	212, // 193: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	215, // 194: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	215, // 195: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	184, // 196: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	165, // 197: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	30,  // 198: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	166, // 199: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	166, // 200: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	167, // 201: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	168, // 202: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	184, // 203: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	215, // 204: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	216, // 205: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	184, // 206: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	184, // 207: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	217, // 208: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
+	204, // 209: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	184, // 210: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	99,  // 211: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	184, // 212: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	8,   // 213: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 214: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	17,  // 215: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	20,  // 216: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	23,  // 217: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	27,  // 218: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	163, // 219: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	145, // 220: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	154, // 221: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	156, // 222: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	147, // 223: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	151, // 224: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	159, // 225: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	161, // 226: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	31,  // 227: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	33,  // 228: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	35,  // 229: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	37,  // 230: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	39,  // 231: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	42,  // 232: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	46,  // 233: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	48,  // 234: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	50,  // 235: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	52,  // 236: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	56,  // 237: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	58,  // 238: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	62,  // 239: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	64,  // 240: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	66,  // 241: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	68,  // 242: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	72,  // 243: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	70,  // 244: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	74,  // 245: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	76,  // 246: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	78,  // 247: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	171, // 248: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	169, // 249: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
+	44,  // 250: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	96,  // 251: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	108, // 252: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	112, // 253: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	114, // 254: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	116, // 255: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	118, // 256: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	120, // 257: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	122, // 258: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	125, // 259: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	127, // 260: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	131, // 261: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	132, // 262: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	134, // 263: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	137, // 264: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	139, // 265: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	141, // 266: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	143, // 267: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	129, // 268: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	80,  // 269: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	82,  // 270: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	88,  // 271: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	90,  // 272: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	92,  // 273: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	105, // 274: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	103, // 275: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 276: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 277: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 278: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	10,  // 279: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 280: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	18,  // 281: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	21,  // 282: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	24,  // 283: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	28,  // 284: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	164, // 285: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	146, // 286: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	155, // 287: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	157, // 288: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	149, // 289: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	152, // 290: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	160, // 291: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	162, // 292: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	32,  // 293: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	34,  // 294: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	36,  // 295: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	38,  // 296: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	40,  // 297: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	43,  // 298: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	47,  // 299: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	49,  // 300: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	51,  // 301: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	53,  // 302: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	57,  // 303: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	59,  // 304: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	63,  // 305: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	65,  // 306: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	67,  // 307: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	69,  // 308: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	73,  // 309: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	71,  // 310: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	75,  // 311: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	77,  // 312: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	79,  // 313: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	172, // 314: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	170, // 315: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
+	45,  // 316: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	97,  // 317: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	109, // 318: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	113, // 319: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	115, // 320: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	117, // 321: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	119, // 322: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	121, // 323: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	123, // 324: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	126, // 325: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	128, // 326: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	136, // 327: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	133, // 328: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	135, // 329: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	138, // 330: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	140, // 331: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	142, // 332: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	144, // 333: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	130, // 334: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	81,  // 335: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	83,  // 336: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	89,  // 337: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	91,  // 338: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	93,  // 339: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	107, // 340: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	104, // 341: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 342: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 343: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 344: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	279, // [279:345] is the sub-list for method output_type
+	213, // [213:279] is the sub-list for method input_type
+	213, // [213:213] is the sub-list for extension type_name
+	213, // [213:213] is the sub-list for extension extendee
+	0,   // [0:213] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }

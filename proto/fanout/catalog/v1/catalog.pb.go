@@ -1415,6 +1415,9 @@ type Member struct {
 	// removed means that the site was removed from the group. The entry stays, so that the site's agent cannot
 	// join again just because a configuration file still lists it.
 	Removed bool `protobuf:"varint,6,opt,name=removed,proto3" json:"removed,omitempty"`
+	// removed_at is when the site was removed. Absent: an older agent removed it. The state machine doesn't use it, and
+	// an older agent keeps it as unknown data.
+	RemovedAt *timestamppb.Timestamp `protobuf:"bytes,220,opt,name=removed_at,json=removedAt,proto3" json:"removed_at,omitempty"`
 	// shared is a name that is common to all members whose registries share one storage and one database.
 	// Empty: the registry has its own storage.
 	Shared string `protobuf:"bytes,7,opt,name=shared,proto3" json:"shared,omitempty"`
@@ -1502,6 +1505,13 @@ func (x *Member) GetRemoved() bool {
 		return x.Removed
 	}
 	return false
+}
+
+func (x *Member) GetRemovedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.RemovedAt
+	}
+	return nil
 }
 
 func (x *Member) GetShared() string {
@@ -1708,7 +1718,10 @@ type GroupConfig struct {
 	DisplayName string `protobuf:"bytes,4,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
 	// pull says who may pull at the groups. No configuration can override it. The state machine doesn't use it, and an
 	// older agent passes it on.
-	Pull          *PullRules `protobuf:"bytes,5,opt,name=pull,proto3" json:"pull,omitempty"`
+	Pull *PullRules `protobuf:"bytes,5,opt,name=pull,proto3" json:"pull,omitempty"`
+	// fallback lets the groups use the group above their parent while no parent answers. The state machine doesn't use
+	// it, and an older agent passes it on.
+	Fallback      *bool `protobuf:"varint,220,opt,name=fallback,proto3,oneof" json:"fallback,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1776,6 +1789,13 @@ func (x *GroupConfig) GetPull() *PullRules {
 		return x.Pull
 	}
 	return nil
+}
+
+func (x *GroupConfig) GetFallback() bool {
+	if x != nil && x.Fallback != nil {
+		return *x.Fallback
+	}
+	return false
 }
 
 // PullRules say who may pull from the registries of a group.
@@ -10115,14 +10135,16 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06demand\x18\x03 \x01(\v2\x18.fanout.catalog.v1.ScopeR\x06demand\x124\n" +
 	"\apartial\x18\x04 \x01(\v2\x1a.fanout.catalog.v1.PartialR\apartial\"?\n" +
 	"\x05Scope\x126\n" +
-	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\xd8\x02\n" +
+	"\x06any_of\x18\x01 \x03(\v2\x1f.fanout.catalog.v1.SubscriptionR\x05anyOf\"\x94\x03\n" +
 	"\x06Member\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12!\n" +
 	"\fraft_address\x18\x03 \x01(\tR\vraftAddress\x12%\n" +
 	"\x0efabric_address\x18\x04 \x01(\tR\rfabricAddress\x12#\n" +
 	"\rregistry_type\x18\x05 \x01(\tR\fregistryType\x12\x18\n" +
-	"\aremoved\x18\x06 \x01(\bR\aremoved\x12\x16\n" +
+	"\aremoved\x18\x06 \x01(\bR\aremoved\x12:\n" +
+	"\n" +
+	"removed_at\x18\xdc\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tremovedAt\x12\x16\n" +
 	"\x06shared\x18\a \x01(\tR\x06shared\x12\x14\n" +
 	"\x05level\x18\b \x01(\rR\x05level\x12#\n" +
 	"\rregistry_urls\x18\t \x03(\tR\fregistryUrls\x12!\n" +
@@ -10142,13 +10164,15 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"o\n" +
 	"\fGroupConfigs\x128\n" +
 	"\aconfigs\x18\x01 \x03(\v2\x1e.fanout.catalog.v1.GroupConfigR\aconfigs\x12%\n" +
-	"\x0eallow_removals\x18\x02 \x01(\bR\rallowRemovals\"\xc6\x01\n" +
+	"\x0eallow_removals\x18\x02 \x01(\bR\rallowRemovals\"\xf5\x01\n" +
 	"\vGroupConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x126\n" +
 	"\x06values\x18\x03 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x06values\x12!\n" +
 	"\fdisplay_name\x18\x04 \x01(\tR\vdisplayName\x120\n" +
-	"\x04pull\x18\x05 \x01(\v2\x1c.fanout.catalog.v1.PullRulesR\x04pull\"X\n" +
+	"\x04pull\x18\x05 \x01(\v2\x1c.fanout.catalog.v1.PullRulesR\x04pull\x12 \n" +
+	"\bfallback\x18\xdc\x01 \x01(\bH\x00R\bfallback\x88\x01\x01B\v\n" +
+	"\t_fallback\"X\n" +
 	"\tPullRules\x12\x18\n" +
 	"\aprivate\x18\x01 \x01(\tR\aprivate\x121\n" +
 	"\x05login\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.PatternsR\x05login\"\xa2\x03\n" +
@@ -11036,235 +11060,236 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	16,  // 22: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
 	14,  // 23: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
 	10,  // 24: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	108, // 25: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
-	10,  // 26: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	25,  // 27: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	26,  // 28: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	113, // 29: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	22,  // 30: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
-	20,  // 31: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
-	22,  // 32: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
-	21,  // 33: fanout.catalog.v1.GroupConfig.pull:type_name -> fanout.catalog.v1.PullRules
-	23,  // 34: fanout.catalog.v1.PullRules.login:type_name -> fanout.catalog.v1.Patterns
-	109, // 35: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
-	23,  // 36: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
-	23,  // 37: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
-	11,  // 38: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
-	110, // 39: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	16,  // 40: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	28,  // 41: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	13,  // 42: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	22,  // 43: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
-	16,  // 44: fanout.catalog.v1.Group.leftovers:type_name -> fanout.catalog.v1.Scope
-	112, // 45: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	30,  // 46: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	35,  // 47: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	36,  // 48: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	38,  // 49: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	39,  // 50: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	43,  // 51: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	44,  // 52: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	45,  // 53: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	46,  // 54: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	47,  // 55: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	48,  // 56: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	50,  // 57: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	51,  // 58: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	56,  // 59: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	57,  // 60: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	53,  // 61: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	55,  // 62: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	84,  // 63: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	85,  // 64: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	86,  // 65: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	94,  // 66: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	98,  // 67: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	99,  // 68: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	34,  // 69: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	115, // 70: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	32,  // 71: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	116, // 72: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	117, // 73: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	118, // 74: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	119, // 75: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	120, // 76: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	91,  // 77: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	93,  // 78: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	96,  // 79: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	54,  // 80: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	40,  // 81: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	121, // 82: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	122, // 83: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
-	24,  // 84: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
-	31,  // 85: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
-	123, // 86: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
-	100, // 87: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
-	124, // 88: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
-	106, // 89: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
-	107, // 90: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
-	125, // 91: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
-	30,  // 92: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
-	69,  // 93: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
-	33,  // 94: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	5,   // 95: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	4,   // 96: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 97: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	112, // 98: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	112, // 99: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	37,  // 100: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	112, // 101: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	4,   // 102: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	104, // 103: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
-	5,   // 104: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	8,   // 105: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	9,   // 106: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	16,  // 107: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	14,  // 108: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	101, // 109: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	8,   // 110: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	16,  // 111: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	8,   // 112: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	16,  // 113: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	17,  // 114: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	18,  // 115: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	27,  // 116: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	4,   // 117: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	112, // 118: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	112, // 119: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	112, // 120: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	49,  // 121: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	112, // 122: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	5,   // 123: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	27,  // 124: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	9,   // 125: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	70,  // 126: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	69,  // 127: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	95,  // 128: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	74,  // 129: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	105, // 130: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
-	59,  // 131: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	5,   // 132: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	17,  // 133: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	27,  // 134: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	61,  // 135: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	60,  // 136: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	49,  // 137: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	52,  // 138: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	70,  // 139: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	90,  // 140: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	95,  // 141: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
-	101, // 142: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
-	126, // 143: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
-	8,   // 144: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	9,   // 145: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	112, // 146: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	18,  // 147: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	16,  // 148: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	69,  // 149: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	95,  // 150: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	95,  // 151: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	41,  // 152: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	42,  // 153: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	127, // 154: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	128, // 155: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	92,  // 156: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	74,  // 157: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	90,  // 158: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	76,  // 159: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	129, // 160: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	14,  // 161: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	105, // 162: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
-	63,  // 163: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	113, // 164: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	64,  // 165: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	64,  // 166: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	67,  // 167: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	113, // 168: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	111, // 169: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	65,  // 170: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	66,  // 171: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	113, // 172: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	113, // 173: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	4,   // 174: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 175: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	113, // 176: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	71,  // 177: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	62,  // 178: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	77,  // 179: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	81,  // 180: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	112, // 181: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	112, // 182: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	83,  // 183: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	73,  // 184: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	75,  // 185: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	71,  // 186: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	4,   // 187: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 188: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	72,  // 189: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	1,   // 190: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	112, // 191: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	73,  // 192: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	112, // 193: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	112, // 194: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	78,  // 195: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	75,  // 196: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	112, // 197: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	112, // 198: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	113, // 199: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	79,  // 200: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	78,  // 201: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	112, // 202: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	113, // 203: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	113, // 204: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	112, // 205: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	80,  // 206: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	112, // 207: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	112, // 208: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	112, // 209: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	113, // 210: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	82,  // 211: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 212: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	112, // 213: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	112, // 214: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	112, // 215: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	2,   // 216: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	70,  // 217: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	88,  // 218: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	89,  // 219: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	113, // 220: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	87,  // 221: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 222: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	113, // 223: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	80,  // 224: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	112, // 225: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	90,  // 226: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	112, // 227: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	69,  // 228: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	69,  // 229: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	112, // 230: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	112, // 231: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	96,  // 232: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	112, // 233: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	97,  // 234: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	95,  // 235: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	95,  // 236: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	95,  // 237: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	101, // 238: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	102, // 239: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	103, // 240: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	5,   // 241: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	112, // 242: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	112, // 243: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	3,   // 244: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
-	105, // 245: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
-	105, // 246: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
-	5,   // 247: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
-	104, // 248: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
-	249, // [249:249] is the sub-list for method output_type
-	249, // [249:249] is the sub-list for method input_type
-	249, // [249:249] is the sub-list for extension type_name
-	249, // [249:249] is the sub-list for extension extendee
-	0,   // [0:249] is the sub-list for field type_name
+	112, // 25: fanout.catalog.v1.Member.removed_at:type_name -> google.protobuf.Timestamp
+	108, // 26: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	10,  // 27: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
+	25,  // 28: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	26,  // 29: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	113, // 30: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	22,  // 31: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
+	20,  // 32: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
+	22,  // 33: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
+	21,  // 34: fanout.catalog.v1.GroupConfig.pull:type_name -> fanout.catalog.v1.PullRules
+	23,  // 35: fanout.catalog.v1.PullRules.login:type_name -> fanout.catalog.v1.Patterns
+	109, // 36: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
+	23,  // 37: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
+	23,  // 38: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
+	11,  // 39: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
+	110, // 40: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	16,  // 41: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	28,  // 42: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	13,  // 43: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	22,  // 44: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
+	16,  // 45: fanout.catalog.v1.Group.leftovers:type_name -> fanout.catalog.v1.Scope
+	112, // 46: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	30,  // 47: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	35,  // 48: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	36,  // 49: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	38,  // 50: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	39,  // 51: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	43,  // 52: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	44,  // 53: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	45,  // 54: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	46,  // 55: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	47,  // 56: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	48,  // 57: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	50,  // 58: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	51,  // 59: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	56,  // 60: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	57,  // 61: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	53,  // 62: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	55,  // 63: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	84,  // 64: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	85,  // 65: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	86,  // 66: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	94,  // 67: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	98,  // 68: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	99,  // 69: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	34,  // 70: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	115, // 71: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	32,  // 72: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	116, // 73: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	117, // 74: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	118, // 75: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	119, // 76: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	120, // 77: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	91,  // 78: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	93,  // 79: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	96,  // 80: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	54,  // 81: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	40,  // 82: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
+	121, // 83: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	122, // 84: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	24,  // 85: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
+	31,  // 86: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
+	123, // 87: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
+	100, // 88: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
+	124, // 89: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
+	106, // 90: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
+	107, // 91: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
+	125, // 92: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
+	30,  // 93: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
+	69,  // 94: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
+	33,  // 95: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	5,   // 96: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	4,   // 97: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 98: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	112, // 99: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	112, // 100: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	37,  // 101: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	112, // 102: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	4,   // 103: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	104, // 104: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
+	5,   // 105: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	8,   // 106: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	9,   // 107: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	16,  // 108: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	14,  // 109: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	101, // 110: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	8,   // 111: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	16,  // 112: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	8,   // 113: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	16,  // 114: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	17,  // 115: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	18,  // 116: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	27,  // 117: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	4,   // 118: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	112, // 119: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	112, // 120: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	112, // 121: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	49,  // 122: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	112, // 123: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	5,   // 124: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	27,  // 125: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	9,   // 126: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	70,  // 127: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	69,  // 128: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	95,  // 129: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	74,  // 130: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	105, // 131: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
+	59,  // 132: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	5,   // 133: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	17,  // 134: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	27,  // 135: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	61,  // 136: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	60,  // 137: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	49,  // 138: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	52,  // 139: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	70,  // 140: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	90,  // 141: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	95,  // 142: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
+	101, // 143: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
+	126, // 144: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
+	8,   // 145: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	9,   // 146: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	112, // 147: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	18,  // 148: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	16,  // 149: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	69,  // 150: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	95,  // 151: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	95,  // 152: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	41,  // 153: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	42,  // 154: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	127, // 155: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	128, // 156: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	92,  // 157: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	74,  // 158: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	90,  // 159: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	76,  // 160: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	129, // 161: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	14,  // 162: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	105, // 163: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
+	63,  // 164: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	113, // 165: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	64,  // 166: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	64,  // 167: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	67,  // 168: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	113, // 169: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	111, // 170: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	65,  // 171: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	66,  // 172: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	113, // 173: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	113, // 174: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	4,   // 175: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 176: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	113, // 177: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	71,  // 178: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	62,  // 179: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	77,  // 180: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	81,  // 181: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	112, // 182: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	112, // 183: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	83,  // 184: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	73,  // 185: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	75,  // 186: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	71,  // 187: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	4,   // 188: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	4,   // 189: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	72,  // 190: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	1,   // 191: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	112, // 192: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	73,  // 193: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	112, // 194: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	112, // 195: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	78,  // 196: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	75,  // 197: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	112, // 198: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	112, // 199: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	113, // 200: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	79,  // 201: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	78,  // 202: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	112, // 203: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	113, // 204: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	113, // 205: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	112, // 206: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	80,  // 207: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	112, // 208: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	112, // 209: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	112, // 210: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	113, // 211: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	82,  // 212: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 213: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	112, // 214: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	112, // 215: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	112, // 216: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	2,   // 217: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	70,  // 218: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	88,  // 219: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	89,  // 220: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	113, // 221: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	87,  // 222: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 223: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	113, // 224: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	80,  // 225: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	112, // 226: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	90,  // 227: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	112, // 228: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	69,  // 229: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	69,  // 230: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	112, // 231: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	112, // 232: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	96,  // 233: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	112, // 234: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	97,  // 235: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	95,  // 236: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	95,  // 237: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	95,  // 238: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	101, // 239: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	102, // 240: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	103, // 241: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	5,   // 242: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	112, // 243: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	112, // 244: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	3,   // 245: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
+	105, // 246: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
+	105, // 247: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
+	5,   // 248: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
+	104, // 249: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
+	250, // [250:250] is the sub-list for method output_type
+	250, // [250:250] is the sub-list for method input_type
+	250, // [250:250] is the sub-list for extension type_name
+	250, // [250:250] is the sub-list for extension extendee
+	0,   // [0:250] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -11277,6 +11302,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 	file_fanout_catalog_v1_episode_proto_init()
 	file_fanout_catalog_v1_pull_proto_init()
 	file_fanout_catalog_v1_trust_proto_init()
+	file_fanout_catalog_v1_catalog_proto_msgTypes[16].OneofWrappers = []any{}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[18].OneofWrappers = []any{}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[26].OneofWrappers = []any{
 		(*Change_Found)(nil),

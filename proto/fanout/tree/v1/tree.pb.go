@@ -2360,6 +2360,8 @@ type GroupHealth struct {
 	Parents []string `protobuf:"bytes,21,rep,name=parents,proto3" json:"parents,omitempty"`
 	// fallback_parents are tried if none of parents responds.
 	FallbackParents []string `protobuf:"bytes,22,rep,name=fallback_parents,json=fallbackParents,proto3" json:"fallback_parents,omitempty"`
+	// removals are the latest removals of members whose certificates have not been revoked since.
+	Removals []*MemberRemoval `protobuf:"bytes,220,rep,name=removals,proto3" json:"removals,omitempty"`
 	// lost means that there is no contact with the group now, or has been none yet. The other fields then have
 	// the last known values. Otherwise they come from the group's own leader.
 	Lost bool `protobuf:"varint,23,opt,name=lost,proto3" json:"lost,omitempty"`
@@ -2523,6 +2525,13 @@ func (x *GroupHealth) GetParents() []string {
 func (x *GroupHealth) GetFallbackParents() []string {
 	if x != nil {
 		return x.FallbackParents
+	}
+	return nil
+}
+
+func (x *GroupHealth) GetRemovals() []*MemberRemoval {
+	if x != nil {
+		return x.Removals
 	}
 	return nil
 }
@@ -2705,6 +2714,8 @@ type SiteHealth struct {
 	OtherTroubles []*Trouble `protobuf:"bytes,162,rep,name=other_troubles,json=otherTroubles,proto3" json:"other_troubles,omitempty"`
 	// authorities are the certificate authorities that the site uses. Absent: it has no certificate, or its agent is older.
 	Authorities *AuthorityKeys `protobuf:"bytes,163,opt,name=authorities,proto3" json:"authorities,omitempty"`
+	// safekeeping is set by members of headquarters that use TLS, unless their agent is older.
+	Safekeeping *Safekeeping `protobuf:"bytes,220,opt,name=safekeeping,proto3" json:"safekeeping,omitempty"`
 	// projects are those of the site's Harbor. Absent: it has another registry, or they are not known.
 	Projects *HarborProjects `protobuf:"bytes,170,opt,name=projects,proto3" json:"projects,omitempty"`
 	// pull_needs_login means that the embedded registry serves nothing without a login.
@@ -3139,6 +3150,13 @@ func (x *SiteHealth) GetAuthorities() *AuthorityKeys {
 	return nil
 }
 
+func (x *SiteHealth) GetSafekeeping() *Safekeeping {
+	if x != nil {
+		return x.Safekeeping
+	}
+	return nil
+}
+
 func (x *SiteHealth) GetProjects() *HarborProjects {
 	if x != nil {
 		return x.Projects
@@ -3523,6 +3541,116 @@ func (x *AuthorityKeys) GetTrusted() []uint32 {
 	return nil
 }
 
+// MemberRemoval says that a site was removed from its group.
+type MemberRemoval struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// site is the name of the site.
+	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
+	// at is when it was removed.
+	At            *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MemberRemoval) Reset() {
+	*x = MemberRemoval{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MemberRemoval) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MemberRemoval) ProtoMessage() {}
+
+func (x *MemberRemoval) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MemberRemoval.ProtoReflect.Descriptor instead.
+func (*MemberRemoval) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *MemberRemoval) GetSite() string {
+	if x != nil {
+		return x.Site
+	}
+	return ""
+}
+
+func (x *MemberRemoval) GetAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.At
+	}
+	return nil
+}
+
+// Safekeeping says how well a member of headquarters is prepared for the loss of its machine.
+type Safekeeping struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// last_backup is when the last backup was made there. Absent: none was made.
+	LastBackup *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=last_backup,json=lastBackup,proto3" json:"last_backup,omitempty"`
+	// has_root_key means that the private root key is still beside the agent.
+	HasRootKey    bool `protobuf:"varint,2,opt,name=has_root_key,json=hasRootKey,proto3" json:"has_root_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Safekeeping) Reset() {
+	*x = Safekeeping{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Safekeeping) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Safekeeping) ProtoMessage() {}
+
+func (x *Safekeeping) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Safekeeping.ProtoReflect.Descriptor instead.
+func (*Safekeeping) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *Safekeeping) GetLastBackup() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastBackup
+	}
+	return nil
+}
+
+func (x *Safekeeping) GetHasRootKey() bool {
+	if x != nil {
+		return x.HasRootKey
+	}
+	return false
+}
+
 // Expiry is the end of a certificate, a key or an account.
 type Expiry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3538,7 +3666,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3550,7 +3678,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3563,7 +3691,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Expiry) GetKind() string {
@@ -3603,7 +3731,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3615,7 +3743,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3628,7 +3756,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Deferred) GetLast() uint64 {
@@ -3667,7 +3795,7 @@ type PurgeReport struct {
 
 func (x *PurgeReport) Reset() {
 	*x = PurgeReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3679,7 +3807,7 @@ func (x *PurgeReport) String() string {
 func (*PurgeReport) ProtoMessage() {}
 
 func (x *PurgeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3692,7 +3820,7 @@ func (x *PurgeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeReport.ProtoReflect.Descriptor instead.
 func (*PurgeReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PurgeReport) GetRevision() uint64 {
@@ -3731,7 +3859,7 @@ type OpenPurge struct {
 
 func (x *OpenPurge) Reset() {
 	*x = OpenPurge{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3743,7 +3871,7 @@ func (x *OpenPurge) String() string {
 func (*OpenPurge) ProtoMessage() {}
 
 func (x *OpenPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3756,7 +3884,7 @@ func (x *OpenPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenPurge.ProtoReflect.Descriptor instead.
 func (*OpenPurge) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *OpenPurge) GetRevision() uint64 {
@@ -3794,7 +3922,7 @@ type Shadow struct {
 
 func (x *Shadow) Reset() {
 	*x = Shadow{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3806,7 +3934,7 @@ func (x *Shadow) String() string {
 func (*Shadow) ProtoMessage() {}
 
 func (x *Shadow) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3819,7 +3947,7 @@ func (x *Shadow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shadow.ProtoReflect.Descriptor instead.
 func (*Shadow) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Shadow) GetTakenOver() []string {
@@ -3849,7 +3977,7 @@ type RegistryName struct {
 
 func (x *RegistryName) Reset() {
 	*x = RegistryName{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3861,7 +3989,7 @@ func (x *RegistryName) String() string {
 func (*RegistryName) ProtoMessage() {}
 
 func (x *RegistryName) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3874,7 +4002,7 @@ func (x *RegistryName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryName.ProtoReflect.Descriptor instead.
 func (*RegistryName) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RegistryName) GetMatch() string {
@@ -3906,7 +4034,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3918,7 +4046,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3931,7 +4059,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Disk) GetFree() int64 {
@@ -4021,7 +4149,7 @@ type PendingRef struct {
 
 func (x *PendingRef) Reset() {
 	*x = PendingRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4033,7 +4161,7 @@ func (x *PendingRef) String() string {
 func (*PendingRef) ProtoMessage() {}
 
 func (x *PendingRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4046,7 +4174,7 @@ func (x *PendingRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRef.ProtoReflect.Descriptor instead.
 func (*PendingRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PendingRef) GetSite() string {
@@ -4231,7 +4359,7 @@ type PendingRuns struct {
 
 func (x *PendingRuns) Reset() {
 	*x = PendingRuns{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4243,7 +4371,7 @@ func (x *PendingRuns) String() string {
 func (*PendingRuns) ProtoMessage() {}
 
 func (x *PendingRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4256,7 +4384,7 @@ func (x *PendingRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRuns.ProtoReflect.Descriptor instead.
 func (*PendingRuns) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PendingRuns) GetRuns() []uint32 {
@@ -4360,7 +4488,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4372,7 +4500,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4385,7 +4513,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Trouble) GetCause() string {
@@ -4496,7 +4624,7 @@ type Sentence struct {
 
 func (x *Sentence) Reset() {
 	*x = Sentence{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4508,7 +4636,7 @@ func (x *Sentence) String() string {
 func (*Sentence) ProtoMessage() {}
 
 func (x *Sentence) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4521,7 +4649,7 @@ func (x *Sentence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sentence.ProtoReflect.Descriptor instead.
 func (*Sentence) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Sentence) GetId() string {
@@ -4568,7 +4696,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4580,7 +4708,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4593,7 +4721,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -4660,7 +4788,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4672,7 +4800,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4685,7 +4813,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -4725,7 +4853,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4737,7 +4865,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4750,7 +4878,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -4791,7 +4919,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4803,7 +4931,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4816,7 +4944,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Checksums) GetId() string {
@@ -4860,7 +4988,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4872,7 +5000,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4885,7 +5013,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -4942,7 +5070,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4954,7 +5082,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4967,7 +5095,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -5083,7 +5211,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5095,7 +5223,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5108,7 +5236,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -5143,7 +5271,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5155,7 +5283,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5168,7 +5296,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -5196,7 +5324,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5208,7 +5336,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5221,7 +5349,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -5261,7 +5389,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5273,7 +5401,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5286,7 +5414,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{58}
 }
 
 // IdentifyResponse identifies an agent.
@@ -5328,7 +5456,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5340,7 +5468,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5353,7 +5481,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{57}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -5483,7 +5611,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5495,7 +5623,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5508,7 +5636,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{58}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -5619,7 +5747,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5631,7 +5759,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5644,7 +5772,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{59}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -5677,7 +5805,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5689,7 +5817,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5702,7 +5830,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{60}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -5737,7 +5865,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5749,7 +5877,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5762,7 +5890,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{61}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -5789,7 +5917,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5801,7 +5929,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5814,7 +5942,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{62}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -5860,7 +5988,7 @@ type RecoveryAnswer struct {
 
 func (x *RecoveryAnswer) Reset() {
 	*x = RecoveryAnswer{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5872,7 +6000,7 @@ func (x *RecoveryAnswer) String() string {
 func (*RecoveryAnswer) ProtoMessage() {}
 
 func (x *RecoveryAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5885,7 +6013,7 @@ func (x *RecoveryAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryAnswer.ProtoReflect.Descriptor instead.
 func (*RecoveryAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{63}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RecoveryAnswer) GetRival() string {
@@ -5926,7 +6054,7 @@ type RecoveryOrder struct {
 
 func (x *RecoveryOrder) Reset() {
 	*x = RecoveryOrder{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5938,7 +6066,7 @@ func (x *RecoveryOrder) String() string {
 func (*RecoveryOrder) ProtoMessage() {}
 
 func (x *RecoveryOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5951,7 +6079,7 @@ func (x *RecoveryOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryOrder.ProtoReflect.Descriptor instead.
 func (*RecoveryOrder) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{64}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RecoveryOrder) GetDryRun() bool {
@@ -6021,7 +6149,7 @@ type RecoveryReport struct {
 
 func (x *RecoveryReport) Reset() {
 	*x = RecoveryReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6033,7 +6161,7 @@ func (x *RecoveryReport) String() string {
 func (*RecoveryReport) ProtoMessage() {}
 
 func (x *RecoveryReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6046,7 +6174,7 @@ func (x *RecoveryReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryReport.ProtoReflect.Descriptor instead.
 func (*RecoveryReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{65}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RecoveryReport) GetFinished() bool {
@@ -6167,7 +6295,7 @@ type NewerRef struct {
 
 func (x *NewerRef) Reset() {
 	*x = NewerRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6179,7 +6307,7 @@ func (x *NewerRef) String() string {
 func (*NewerRef) ProtoMessage() {}
 
 func (x *NewerRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6192,7 +6320,7 @@ func (x *NewerRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewerRef.ProtoReflect.Descriptor instead.
 func (*NewerRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{66}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *NewerRef) GetRef() string {
@@ -6222,7 +6350,7 @@ type ShownImage struct {
 
 func (x *ShownImage) Reset() {
 	*x = ShownImage{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6234,7 +6362,7 @@ func (x *ShownImage) String() string {
 func (*ShownImage) ProtoMessage() {}
 
 func (x *ShownImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6247,7 +6375,7 @@ func (x *ShownImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShownImage.ProtoReflect.Descriptor instead.
 func (*ShownImage) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{67}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ShownImage) GetDigest() string {
@@ -6433,7 +6561,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05sites\x18\x03 \x03(\v2\x1a.fanout.tree.v1.SiteHealthR\x05sites\x124\n" +
 	"\apending\x18\x04 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\apending\x124\n" +
 	"\asettled\x18\x05 \x03(\v2\x1a.fanout.tree.v1.SettledRefR\asettled\x12#\n" +
-	"\rremoved_sites\x18\x06 \x03(\tR\fremovedSites\"\x9b\b\n" +
+	"\rremoved_sites\x18\x06 \x03(\tR\fremovedSites\"\xd7\b\n" +
 	"\vGroupHealth\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -6452,7 +6580,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06freeze\x18\x0e \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\x12A\n" +
 	"\x0edetached_since\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\rdetachedSince\x12\x18\n" +
 	"\aparents\x18\x15 \x03(\tR\aparents\x12)\n" +
-	"\x10fallback_parents\x18\x16 \x03(\tR\x0ffallbackParents\x12\x12\n" +
+	"\x10fallback_parents\x18\x16 \x03(\tR\x0ffallbackParents\x12:\n" +
+	"\bremovals\x18\xdc\x01 \x03(\v2\x1d.fanout.tree.v1.MemberRemovalR\bremovals\x12\x12\n" +
 	"\x04lost\x18\x17 \x01(\bR\x04lost\x124\n" +
 	"\breceived\x18\x18 \x01(\v2\x18.fanout.catalog.v1.ScopeR\breceived\x128\n" +
 	"\tkeep_rule\x18\x1e \x01(\v2\x1b.fanout.catalog.v1.KeepRuleR\bkeepRule\x12D\n" +
@@ -6462,7 +6591,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x15\n" +
-	"\x13_follows_successors\"\xbe\x15\n" +
+	"\x13_follows_successors\"\xfe\x15\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -6523,7 +6652,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\bexpiries\x18\xa0\x01 \x03(\v2\x16.fanout.tree.v1.ExpiryR\bexpiries\x12B\n" +
 	"\x0freason_sentence\x18\xa1\x01 \x01(\v2\x18.fanout.tree.v1.SentenceR\x0ereasonSentence\x12?\n" +
 	"\x0eother_troubles\x18\xa2\x01 \x03(\v2\x17.fanout.tree.v1.TroubleR\rotherTroubles\x12@\n" +
-	"\vauthorities\x18\xa3\x01 \x01(\v2\x1d.fanout.tree.v1.AuthorityKeysR\vauthorities\x12;\n" +
+	"\vauthorities\x18\xa3\x01 \x01(\v2\x1d.fanout.tree.v1.AuthorityKeysR\vauthorities\x12>\n" +
+	"\vsafekeeping\x18\xdc\x01 \x01(\v2\x1b.fanout.tree.v1.SafekeepingR\vsafekeeping\x12;\n" +
 	"\bprojects\x18\xaa\x01 \x01(\v2\x1e.fanout.tree.v1.HarborProjectsR\bprojects\x12)\n" +
 	"\x10pull_needs_login\x18\xab\x01 \x01(\bR\x0epullNeedsLogin\x12.\n" +
 	"\x04pull\x18\xac\x01 \x01(\v2\x19.fanout.tree.v1.PullStateR\x04pull\x12C\n" +
@@ -6555,7 +6685,15 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\aprivate\x18\x02 \x03(\tR\aprivate\"C\n" +
 	"\rAuthorityKeys\x12\x18\n" +
 	"\aissuers\x18\x01 \x03(\aR\aissuers\x12\x18\n" +
-	"\atrusted\x18\x02 \x03(\aR\atrusted\"\x80\x01\n" +
+	"\atrusted\x18\x02 \x03(\aR\atrusted\"O\n" +
+	"\rMemberRemoval\x12\x12\n" +
+	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
+	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\"l\n" +
+	"\vSafekeeping\x12;\n" +
+	"\vlast_backup\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"lastBackup\x12 \n" +
+	"\fhas_root_key\x18\x02 \x01(\bR\n" +
+	"hasRootKey\"\x80\x01\n" +
 	"\x06Expiry\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x127\n" +
 	"\tnot_after\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12)\n" +
@@ -6819,7 +6957,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*ReportDownRequest)(nil),     // 0: fanout.tree.v1.ReportDownRequest
 	(*ReportDownResponse)(nil),    // 1: fanout.tree.v1.ReportDownResponse
@@ -6857,224 +6995,230 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*PullState)(nil),             // 33: fanout.tree.v1.PullState
 	(*HarborProjects)(nil),        // 34: fanout.tree.v1.HarborProjects
 	(*AuthorityKeys)(nil),         // 35: fanout.tree.v1.AuthorityKeys
-	(*Expiry)(nil),                // 36: fanout.tree.v1.Expiry
-	(*Deferred)(nil),              // 37: fanout.tree.v1.Deferred
-	(*PurgeReport)(nil),           // 38: fanout.tree.v1.PurgeReport
-	(*OpenPurge)(nil),             // 39: fanout.tree.v1.OpenPurge
-	(*Shadow)(nil),                // 40: fanout.tree.v1.Shadow
-	(*RegistryName)(nil),          // 41: fanout.tree.v1.RegistryName
-	(*Disk)(nil),                  // 42: fanout.tree.v1.Disk
-	(*PendingRef)(nil),            // 43: fanout.tree.v1.PendingRef
-	(*PendingRuns)(nil),           // 44: fanout.tree.v1.PendingRuns
-	(*Trouble)(nil),               // 45: fanout.tree.v1.Trouble
-	(*Sentence)(nil),              // 46: fanout.tree.v1.Sentence
-	(*BlobProgress)(nil),          // 47: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 48: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 49: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 50: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 51: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 52: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 53: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 54: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 55: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 56: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 57: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 58: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 59: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 60: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 61: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 62: fanout.tree.v1.RaftReply
-	(*RecoveryAnswer)(nil),        // 63: fanout.tree.v1.RecoveryAnswer
-	(*RecoveryOrder)(nil),         // 64: fanout.tree.v1.RecoveryOrder
-	(*RecoveryReport)(nil),        // 65: fanout.tree.v1.RecoveryReport
-	(*NewerRef)(nil),              // 66: fanout.tree.v1.NewerRef
-	(*ShownImage)(nil),            // 67: fanout.tree.v1.ShownImage
-	nil,                           // 68: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 69: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 70: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 71: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 72: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 73: fanout.catalog.v1.Record
-	(*v1.Access)(nil),             // 74: fanout.catalog.v1.Access
-	(*v1.Position)(nil),           // 75: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 76: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 77: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 78: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 79: fanout.catalog.v1.Partial
-	(*v1.Ancestor)(nil),           // 80: fanout.catalog.v1.Ancestor
-	(*v1.Freeze)(nil),             // 81: fanout.catalog.v1.Freeze
-	(*v11.Manifest)(nil),          // 82: fanout.transfer.v1.Manifest
-	(*v1.FrozenTag)(nil),          // 83: fanout.catalog.v1.FrozenTag
-	(*timestamppb.Timestamp)(nil), // 84: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 85: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 86: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 87: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 88: fanout.catalog.v1.RateOverride
-	(*v1.GroupValues)(nil),        // 89: fanout.catalog.v1.GroupValues
-	(v11.DeltaStep)(0),            // 90: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 91: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 92: fanout.catalog.v1.Change
+	(*MemberRemoval)(nil),         // 36: fanout.tree.v1.MemberRemoval
+	(*Safekeeping)(nil),           // 37: fanout.tree.v1.Safekeeping
+	(*Expiry)(nil),                // 38: fanout.tree.v1.Expiry
+	(*Deferred)(nil),              // 39: fanout.tree.v1.Deferred
+	(*PurgeReport)(nil),           // 40: fanout.tree.v1.PurgeReport
+	(*OpenPurge)(nil),             // 41: fanout.tree.v1.OpenPurge
+	(*Shadow)(nil),                // 42: fanout.tree.v1.Shadow
+	(*RegistryName)(nil),          // 43: fanout.tree.v1.RegistryName
+	(*Disk)(nil),                  // 44: fanout.tree.v1.Disk
+	(*PendingRef)(nil),            // 45: fanout.tree.v1.PendingRef
+	(*PendingRuns)(nil),           // 46: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 47: fanout.tree.v1.Trouble
+	(*Sentence)(nil),              // 48: fanout.tree.v1.Sentence
+	(*BlobProgress)(nil),          // 49: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 50: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 51: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 52: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 53: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 54: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 55: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 56: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 57: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 58: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 59: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 60: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 61: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 62: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 63: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 64: fanout.tree.v1.RaftReply
+	(*RecoveryAnswer)(nil),        // 65: fanout.tree.v1.RecoveryAnswer
+	(*RecoveryOrder)(nil),         // 66: fanout.tree.v1.RecoveryOrder
+	(*RecoveryReport)(nil),        // 67: fanout.tree.v1.RecoveryReport
+	(*NewerRef)(nil),              // 68: fanout.tree.v1.NewerRef
+	(*ShownImage)(nil),            // 69: fanout.tree.v1.ShownImage
+	nil,                           // 70: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 71: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 72: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 73: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 74: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 75: fanout.catalog.v1.Record
+	(*v1.Access)(nil),             // 76: fanout.catalog.v1.Access
+	(*v1.Position)(nil),           // 77: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 78: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 79: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 80: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 81: fanout.catalog.v1.Partial
+	(*v1.Ancestor)(nil),           // 82: fanout.catalog.v1.Ancestor
+	(*v1.Freeze)(nil),             // 83: fanout.catalog.v1.Freeze
+	(*v11.Manifest)(nil),          // 84: fanout.transfer.v1.Manifest
+	(*v1.FrozenTag)(nil),          // 85: fanout.catalog.v1.FrozenTag
+	(*timestamppb.Timestamp)(nil), // 86: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 87: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 88: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 89: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 90: fanout.catalog.v1.RateOverride
+	(*v1.GroupValues)(nil),        // 91: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 92: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 93: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 94: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	45,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
-	73,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	73,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	74,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
-	73,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
-	63,  // 5: fanout.tree.v1.RemindRequest.answer:type_name -> fanout.tree.v1.RecoveryAnswer
+	47,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
+	75,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	75,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	76,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
+	75,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
+	65,  // 5: fanout.tree.v1.RemindRequest.answer:type_name -> fanout.tree.v1.RecoveryAnswer
 	6,   // 6: fanout.tree.v1.RemindRequest.successor:type_name -> fanout.tree.v1.Trust
 	12,  // 7: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
 	15,  // 8: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
 	16,  // 9: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
 	28,  // 10: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	75,  // 11: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	76,  // 12: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	68,  // 13: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	77,  // 14: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	78,  // 15: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	79,  // 16: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	75,  // 17: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	77,  // 11: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	78,  // 12: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	70,  // 13: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	79,  // 14: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	80,  // 15: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	81,  // 16: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	77,  // 17: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
 	18,  // 18: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
 	19,  // 19: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
 	23,  // 20: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
 	24,  // 21: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
 	20,  // 22: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	75,  // 23: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	80,  // 24: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	77,  // 23: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	82,  // 24: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	20,  // 25: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	81,  // 26: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
+	83,  // 26: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
 	6,   // 27: fanout.tree.v1.Welcome.trust:type_name -> fanout.tree.v1.Trust
 	22,  // 28: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
 	21,  // 29: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
 	21,  // 30: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
-	73,  // 31: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	82,  // 32: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	75,  // 33: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	76,  // 34: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	83,  // 35: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	75,  // 36: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	84,  // 37: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	81,  // 38: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	75,  // 31: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	84,  // 32: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	77,  // 33: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	78,  // 34: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	85,  // 35: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	77,  // 36: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	86,  // 37: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	83,  // 38: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
 	25,  // 39: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
 	26,  // 40: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	74,  // 41: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	76,  // 41: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
 	6,   // 42: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	85,  // 43: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	84,  // 44: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	43,  // 45: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	87,  // 43: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	86,  // 44: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	45,  // 45: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
 	27,  // 46: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	84,  // 47: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	86,  // 47: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
 	29,  // 48: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
 	30,  // 49: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	43,  // 50: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	48,  // 51: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	75,  // 52: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	69,  // 53: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	84,  // 54: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	76,  // 55: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	86,  // 56: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	81,  // 57: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	84,  // 58: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	76,  // 59: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	87,  // 60: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	88,  // 61: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	89,  // 62: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	84,  // 63: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	42,  // 64: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	42,  // 65: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	84,  // 66: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	84,  // 67: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	84,  // 68: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	84,  // 69: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	76,  // 70: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	84,  // 71: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	45,  // 72: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	41,  // 73: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	84,  // 74: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	40,  // 75: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	84,  // 76: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	38,  // 77: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	37,  // 78: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	45,  // 79: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	36,  // 80: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
-	46,  // 81: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	45,  // 82: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
-	35,  // 83: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	34,  // 84: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
-	33,  // 85: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
-	84,  // 86: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
-	31,  // 87: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
-	32,  // 88: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
-	76,  // 89: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
-	84,  // 90: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	39,  // 91: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	45,  // 92: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	84,  // 93: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
-	84,  // 94: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	84,  // 95: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	45,  // 96: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	47,  // 97: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	44,  // 98: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	46,  // 99: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	46,  // 100: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
-	46,  // 101: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	84,  // 102: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
-	46,  // 103: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
-	84,  // 104: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	90,  // 105: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	91,  // 106: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	28,  // 107: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	50,  // 108: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	70,  // 109: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	52,  // 110: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	22,  // 111: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	22,  // 112: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	25,  // 113: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 114: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	50,  // 115: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 116: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	21,  // 117: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 118: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	92,  // 119: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	55,  // 120: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	73,  // 121: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	71,  // 122: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	72,  // 123: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	59,  // 124: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	56,  // 125: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	60,  // 126: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	91,  // 127: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	57,  // 128: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	61,  // 129: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	81,  // 130: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
-	66,  // 131: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
-	66,  // 132: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
-	67,  // 133: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
-	14,  // 134: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	49,  // 135: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	53,  // 136: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 137: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 138: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 139: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	56,  // 140: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 141: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 142: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 143: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 144: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	51,  // 145: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	54,  // 146: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 147: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 148: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 149: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	57,  // 150: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 151: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 152: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 153: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	144, // [144:154] is the sub-list for method output_type
-	134, // [134:144] is the sub-list for method input_type
-	134, // [134:134] is the sub-list for extension type_name
-	134, // [134:134] is the sub-list for extension extendee
-	0,   // [0:134] is the sub-list for field type_name
+	45,  // 50: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	50,  // 51: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	77,  // 52: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	71,  // 53: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	86,  // 54: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	78,  // 55: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	88,  // 56: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	83,  // 57: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	86,  // 58: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	36,  // 59: fanout.tree.v1.GroupHealth.removals:type_name -> fanout.tree.v1.MemberRemoval
+	78,  // 60: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	89,  // 61: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	90,  // 62: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	91,  // 63: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	86,  // 64: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	44,  // 65: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	44,  // 66: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	86,  // 67: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	86,  // 68: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	86,  // 69: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	86,  // 70: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	78,  // 71: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	86,  // 72: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	47,  // 73: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	43,  // 74: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	86,  // 75: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	42,  // 76: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	86,  // 77: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	40,  // 78: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	39,  // 79: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	47,  // 80: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	38,  // 81: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
+	48,  // 82: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	47,  // 83: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
+	35,  // 84: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	37,  // 85: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	34,  // 86: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
+	33,  // 87: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
+	86,  // 88: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
+	31,  // 89: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
+	32,  // 90: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
+	78,  // 91: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
+	86,  // 92: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
+	86,  // 93: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
+	86,  // 94: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	41,  // 95: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	47,  // 96: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	86,  // 97: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	86,  // 98: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	86,  // 99: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	47,  // 100: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	49,  // 101: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	46,  // 102: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	48,  // 103: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	48,  // 104: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	48,  // 105: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	86,  // 106: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
+	48,  // 107: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	86,  // 108: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	92,  // 109: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	93,  // 110: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	28,  // 111: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	52,  // 112: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	72,  // 113: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	54,  // 114: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	22,  // 115: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	22,  // 116: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	25,  // 117: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 118: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	52,  // 119: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 120: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	21,  // 121: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 122: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	94,  // 123: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	57,  // 124: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	75,  // 125: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	73,  // 126: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	74,  // 127: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	61,  // 128: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	58,  // 129: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	62,  // 130: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	93,  // 131: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	59,  // 132: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	63,  // 133: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	83,  // 134: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
+	68,  // 135: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
+	68,  // 136: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
+	69,  // 137: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
+	14,  // 138: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	51,  // 139: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	55,  // 140: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 141: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 142: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 143: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	58,  // 144: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 145: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 146: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 147: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 148: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	53,  // 149: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	56,  // 150: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 151: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 152: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 153: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	59,  // 154: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 155: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 156: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 157: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	148, // [148:158] is the sub-list for method output_type
+	138, // [138:148] is the sub-list for method input_type
+	138, // [138:138] is the sub-list for extension type_name
+	138, // [138:138] is the sub-list for extension extendee
+	0,   // [0:138] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -7101,8 +7245,8 @@ func file_fanout_tree_v1_tree_proto_init() {
 	}
 	file_fanout_tree_v1_tree_proto_msgTypes[23].OneofWrappers = []any{}
 	file_fanout_tree_v1_tree_proto_msgTypes[29].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[57].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[58].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[59].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[60].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -7113,7 +7257,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   73,
+			NumMessages:   75,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
