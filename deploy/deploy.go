@@ -7,3 +7,13 @@ import _ "embed" // for the unit
 //
 //go:embed fanoutd.service
 var Unit []byte
+
+// BackupService is the systemd unit that makes a backup of headquarters.
+//
+//go:embed fanout-backup.service
+var BackupService []byte
+
+// BackupTimer is the systemd unit that starts BackupService every day.
+//
+//go:embed fanout-backup.timer
+var BackupTimer []byte

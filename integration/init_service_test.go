@@ -18,6 +18,7 @@ const systemctl = `#!/bin/sh
 echo "$*" >>/root/calls
 unit=/etc/systemd/system/fanoutd.service
 case "$*" in
+"cat fanout-backup"*) test -e /etc/systemd/system/$2 ;;
 cat*) test -e $unit ;;
 is-active*) echo active ;;
 *is-enabled*) test -e /root/enabled ;;
@@ -83,7 +84,12 @@ func TestInit_Service(t *testing.T) {
 	if got := hq.run("cat /etc/systemd/system/fanoutd.service.d/data-dir.conf"); got != "[Service]\nReadWritePaths=\"/var/data\"\n" {
 		t.Errorf("for the data directory: %q", got)
 	}
-	if got, want := hq.run("cat /root/calls"), "cat fanoutd\ndaemon-reload\nenable fanoutd\nstart --no-block fanoutd\nis-active fanoutd\n"; got != want {
+	if got := hq.run("cat /etc/systemd/system/fanout-backup.timer"); got != string(deploy.BackupTimer) {
+		t.Errorf("the timer is\n%s", got)
+	}
+	const installs = "cat fanoutd\ndaemon-reload\n" +
+		"cat fanout-backup.service\ncat fanout-backup.timer\nenable --now fanout-backup.timer\n"
+	if got, want := hq.run("cat /root/calls"), installs+"enable fanoutd\nstart --no-block fanoutd\nis-active fanoutd\n"; got != want {
 		t.Errorf("systemctl was called with\n%s", got)
 	}
 	line := strings.TrimSpace(hq.run("fanoutctl token create --group hq/gd --site gd-a"))
@@ -91,10 +97,15 @@ func TestInit_Service(t *testing.T) {
 		t.Errorf("join printed:\n%s", out)
 	}
 	eventually(t, "both sites are synced", func() error { return checkContains(hq.run("fanoutctl tree"), "2 sites: 2 synced") })
+	member := net.host("hq-d")
+	with(member, strings.TrimSpace(hq.run("fanoutctl token create --group hq --site hq-d"))+" --service --data-dir /var/data")
+	if got := member.run("cat /root/calls"); !strings.Contains(got, installs) {
+		t.Errorf("at a new member of headquarters, systemctl was called with\n%s", got)
+	}
 
 	later := net.host("hq-b") // a package has installed another unit there
 	later.run(`sh -c "mkdir -p /etc/systemd/system; echo packaged >/etc/systemd/system/fanoutd.service"`)
-	if out := create(later, "--no-start"); !strings.Contains(out, "\n  systemctl enable --now fanoutd\n") || later.run("cat /root/calls") != "cat fanoutd\ndaemon-reload\n" {
+	if out := create(later, "--no-start"); !strings.Contains(out, "\n  systemctl enable --now fanoutd\n") || later.run("cat /root/calls") != installs {
 		t.Errorf("with --no-start:\n%s", out)
 	}
 	if got := later.run("cat /etc/systemd/system/fanoutd.service"); got != "packaged\n" {

@@ -64,6 +64,9 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 		h.waitOutput("cat /etc/fanout/fanoutd.yaml", `(?s)cert: .*records: signed`)
 	}
 	hq.waitOutput("fanoutctl access list", "admin  root")
+	hq.waitOutput("fanoutctl status", "(?s)backup-missing.*root-key-online")
+	hq.run("fanoutctl backup /root/headquarters.tar")
+	hq.run("mv /etc/fanout/trust/root.key /root")
 	for _, h := range sites {
 		h.waitProblems()
 		h.waitNoWarnings()

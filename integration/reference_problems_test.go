@@ -38,6 +38,11 @@ func (r *referenceTree) finishManual() {
 	first := r.machines["hq-a"]
 	r.carol.appendFile("root/root.key", first.run("cat /etc/fanout/trust/root.key"))
 	first.run("rm /etc/fanout/trust/root.key")
+	for site, m := range r.machines {
+		if strings.HasPrefix(site, "hq-") {
+			m.run("fanoutctl backup /root/headquarters.tar")
+		}
+	}
 	first.listMembers()
 	r.machines["gd-a"].listMembers()
 }

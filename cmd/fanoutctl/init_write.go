@@ -79,6 +79,9 @@ func (a *app) writeFirstSite(ctx context.Context, s *firstSite, text []byte) err
 			return &advice.Problem{What: "preparing the service: " + err.Error(), Err: err,
 				Hint: "Correct that, and run the command again. Or run the agent without a service: add --no-service."}
 		}
+		if err := s.systemd.EnableBackups(ctx); err != nil {
+			a.found(s, "Warning: "+err.Error())
+		}
 	}
 	return atomicfile.Create(s.file(), text, 0o600)
 }

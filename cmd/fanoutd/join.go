@@ -16,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/install/existing"
 	"github.com/fanout-io/fanout/internal/install/service"
 	"github.com/fanout-io/fanout/internal/install/serving"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -205,9 +206,15 @@ func (n *newcomer) setUpService(ctx context.Context, systemd *service.Systemd, d
 	if err := systemd.Install(ctx, n.Site.Dir, n.Site.DataDir, n.Site.Registry.Data); err != nil {
 		return err
 	}
+	complete := doc.Existed && systemd.Started(ctx)
+	if !complete && grouppath.Parent(n.Site.Group) == "" {
+		if err := systemd.EnableBackups(ctx); err != nil {
+			fmt.Fprintf(n.stderr, "Warning: %v\n", err)
+		}
+	}
 	command, ready := systemd.StartCommand()
 	switch {
-	case doc.Existed && systemd.Started(ctx):
+	case complete:
 		doc.Start = ""
 	case n.noStart || !ready:
 		doc.Start = command

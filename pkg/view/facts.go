@@ -74,7 +74,7 @@ func (m Member) facts() problem.Site {
 		Certificate: problem.Expiry(m.Expiries.Fabric), CertificateRenews: m.CertificateRenews,
 		HTTPCertificate: problem.Expiry(m.Expiries.HTTP), RegistryCertificate: problem.Expiry(m.Expiries.Registry),
 		Account: problem.Expiry(m.Expiries.Account), Authority: problem.Expiry(m.Expiries.Authority),
-		SigningKey: problem.Expiry(m.Expiries.SigningKey),
+		SigningKey: problem.Expiry(m.Expiries.SigningKey), Safekeeping: problem.Safekeeping(m.Safekeeping),
 	}
 	if m.CertificateExpires != nil { // older agents report only this
 		f.Certificate.NotAfter = *m.CertificateExpires

@@ -197,7 +197,7 @@ func (d Status) item(alike []Problem) statusItem {
 
 // shownWithFix are the causes whose fix the status includes.
 var shownWithFix = []string{
-	cause.VisibilityDiffers, cause.TagsLost,
+	cause.VisibilityDiffers, cause.TagsLost, cause.RootKeyOnline,
 	cause.DataLost, cause.FoundEmpty, cause.RestoreUnfinished, cause.Replaced, cause.PolicyLost,
 }
 

@@ -41,6 +41,7 @@ func (p Picture) todos() *todos {
 		switch {
 		case x.State != "":
 			out.add(x.Subject.name(), x.Fix)
+		case x.Cause == cause.BackupMissing, x.Cause == cause.RootKeyOnline: // they do not concern delivery
 		case x.Cause == cause.PrivateOpen:
 			for _, group := range x.Affected {
 				out.add(group, x.Summary+"; "+x.Fix)

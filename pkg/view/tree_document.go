@@ -130,6 +130,8 @@ type Member struct {
 	AcceptedChanged uint64 `json:"acceptedChanged,omitempty"`
 	// Expiries are the ends of its certificates, keys and accounts.
 	Expiries Expiries `json:"expiries,omitzero"`
+	// Safekeeping is set at headquarters only.
+	Safekeeping safekeeping `json:"safekeeping,omitzero"`
 	// CauseSince is when Cause began, which may be later than Since; absent if that is not known.
 	CauseSince *time.Time `json:"causeSince,omitempty"`
 	// OtherCauses are its further problems, such as other causes for which its registry refuses refs.
@@ -207,6 +209,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 				Standby:            m.GetStandby(),
 				SharesRegistryWith: strings.Join(m.GetSharesRegistryWith(), ", "),
 				RegistryOpenSince:  moment(m.GetRegistryOpenSince()),
+				Safekeeping:        safekeepingOf(m.GetSafekeeping()),
 				Faults:             strings.Join(m.GetFaults(), "\n"),
 				ExistingSince:      moment(m.GetExistingSince()),
 				Since:              moment(m.GetSince()),

@@ -29,7 +29,7 @@ func TestProblems_EachView(t *testing.T) {
 		f := newFabric()
 		f.tree, f.rollouts, f.conflicts, f.deletions = c.Tree, c.Rollouts, c.Conflicts, c.Deletions
 		cause, link, tree, status := c.Cause, c.Link, view.TreeOf(c.Tree), c.Status()
-		keepsExitCode := cause == "private-open"
+		keepsExitCode := cause == "private-open" || cause == "backup-missing" || cause == "root-key-online"
 		if len(status.Problems) != 1 || status.Problems[0].Cause != cause || status.Well() != keepsExitCode {
 			t.Errorf("%s: the problems are %+v", cause, status.Problems)
 			continue

@@ -87,6 +87,15 @@ type Site struct {
 
 	Certificate, HTTPCertificate, RegistryCertificate, Account, Authority, SigningKey Expiry
 	CertificateRenews                                                                 bool
+
+	Safekeeping Safekeeping
+}
+
+// Safekeeping says how well a member of headquarters is prepared for the loss of its machine.
+type Safekeeping struct {
+	Reported   bool
+	LastBackup time.Time // zero if none was made
+	HasRootKey bool
 }
 
 // Reason is what a site says about its state. Cause is the exact one, and may be empty.

@@ -80,6 +80,7 @@ func List(f Facts) []Problem {
 	for _, g := range f.Groups {
 		l.addMixedProjects(g)
 		l.addLostTags(g)
+		l.addSafekeeping(f, g)
 	}
 	l.addOpenProjects(f)
 	return l.all

@@ -80,6 +80,14 @@ func reports(state, cause, reason string) harm {
 	}
 }
 
+// keeps also adds a group below headquarters, without which there is no advice.
+func keeps(s *treev1.Safekeeping) harm {
+	return func(f *Facts, m *adminv1.TreeMember) {
+		m.Safekeeping = s
+		f.Tree.Groups = append(f.Tree.Groups, &adminv1.TreeGroup{Group: "hq/gd", Parent: "hq", State: "synced"})
+	}
+}
+
 func rolloutIn(phase string, g *catalogv1.RolloutGroup) harm {
 	return func(f *Facts, _ *adminv1.TreeMember) {
 		f.Rollouts = []*catalogv1.Rollout{{
@@ -149,7 +157,9 @@ var samples = map[string]sample{
 	"existing-images": {"publish --existing", "存量镜像", "publish --existing", func(_ *Facts, m *adminv1.TreeMember) {
 		m.ExistingImages, m.ExistingSince = 3, timestamppb.Now()
 	}},
-	"access-open": {"apply -f FILE", "角色", "", func(f *Facts, _ *adminv1.TreeMember) { f.Tree.AccessOpenSince = timestamppb.Now() }},
+	"access-open":     {"apply -f FILE", "角色", "", func(f *Facts, _ *adminv1.TreeMember) { f.Tree.AccessOpenSince = timestamppb.Now() }},
+	"backup-missing":  {"made a backup", "备份", "", keeps(&treev1.Safekeeping{})},
+	"root-key-online": {"root.key", "妥善保管", "", keeps(&treev1.Safekeeping{LastBackup: timestamppb.Now(), HasRootKey: true})},
 	"private-open": {"payroll", "私有项目", "payroll; make payroll private in each Harbor", func(f *Facts, _ *adminv1.TreeMember) {
 		f.Tree.Groups[0].OpenProjects = []string{"payroll"}
 	}},

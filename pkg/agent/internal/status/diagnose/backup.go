@@ -4,12 +4,14 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/install/backup"
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
 const (
 	// backupAge is how long a machine of headquarters may go without a backup.
-	backupAge = 7 * 24 * time.Hour
+	backupAge = problem.BackupAge
 
 	backupCheck = "backup"
 	makeBackups = "run fanoutctl backup FILE on this machine every day, or: " +
@@ -23,7 +25,15 @@ func (d *Doctor) checkBackup(now time.Time) Check {
 		due = now.Sub(oldest.GetPublishedAt().AsTime()) > backupAge
 		break
 	}
-	return judgeBackup(d.Config.DataDir, due, now)
+	servesOthers := d.Config.TLS.Cert != "" && d.hasGroupsBelow() // without TLS, all sites are on this machine
+	return judgeBackup(d.Config.DataDir, due || servesOthers, now).about(cause.BackupMissing)
+}
+
+func (d *Doctor) hasGroupsBelow() bool {
+	for range d.Node.Catalog().Groups() {
+		return true
+	}
+	return false
 }
 
 // judgeBackup is checkBackup for a data directory. due means that there should be a backup by now.

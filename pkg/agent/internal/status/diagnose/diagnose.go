@@ -179,7 +179,8 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks = append(checks, d.checkAccess(), d.checkDisk())
 	checks = append(checks, d.checkLogin(ctx)...)
 	checks = append(checks, d.checkTrust(d.Env.Now())...)
-	checks = append(checks, checkRootKey(d.Config, len(d.Node.Catalog().Members()))...)
+	alone := len(d.Node.Catalog().Members()) < 2 && !d.hasGroupsBelow()
+	checks = append(checks, checkRootKey(d.Config, alone)...)
 	checks = append(checks, d.checkParents(ctx)...)
 	checks = append(checks, d.checkClients()...)
 	if d.Registry != nil && d.Node.Suspended() {

@@ -98,7 +98,7 @@ func TestCheckRootKey(t *testing.T) {
 		members, warnings int
 	}{{"root.key", 3, 1}, {"root.key", 1, 0}, {"signing.key", 3, 0}} {
 		root := filepath.Join(filepath.Dir(fileOf(t, tt.file, "", 2020)), "root.pub")
-		if got := checkRootKey(&config.Config{Trust: config.Trust{Root: root}}, tt.members); len(got) != tt.warnings {
+		if got := checkRootKey(&config.Config{Trust: config.Trust{Root: root}}, tt.members == 1); len(got) != tt.warnings {
 			t.Errorf("%+v: %+v", tt, got)
 		}
 	}

@@ -2,10 +2,9 @@ package diagnose
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/install/backup"
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -47,16 +46,14 @@ func judgeTrust(st tree.TrustStatus, keyless bool, now time.Time) Check {
 	return keys
 }
 
-// checkRootKey warns if the private root key is still where init has written it. A group of one member gets no such
-// warning, since checkQuorum already says that it depends on this machine.
-func checkRootKey(c *config.Config, members int) []Check {
-	if c.Trust.Root == "" || members < 2 {
-		return nil
-	}
-	file := filepath.Join(filepath.Dir(c.Trust.Root), "root.key")
-	if _, err := os.Stat(file); err != nil {
+// checkRootKey warns if the private root key is still where init has written it. A site that is alone in its fabric
+// gets no such warning, since checkQuorum already says that all depends on this machine.
+func checkRootKey(c *config.Config, alone bool) []Check {
+	file := backup.RootKey(c)
+	if file == "" || alone {
 		return nil
 	}
 	return []Check{Warn("root key", file+" is still on this machine; neither the other members nor backups get it, "+
-		"and without it nobody can renew the signing key", "move "+file+" to a safe place on a machine that runs no agent")}
+		"and without it nobody can renew the signing key", "move "+file+" to a safe place on a machine that runs no agent").
+		about(cause.RootKeyOnline)}
 }

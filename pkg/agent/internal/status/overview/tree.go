@@ -161,7 +161,8 @@ func (o *Overview) treeMember(h *treev1.SiteHealth, head uint64) *adminv1.TreeMe
 		CertificateRenews: h.GetCertificateRenews(), Shadow: h.GetShadow(),
 		AcceptedMissing: h.GetAcceptedMissing(), AcceptedChanged: h.GetAcceptedChanged(),
 		Since: h.GetStateSince(), RegistryNames: h.GetRegistryNames(), RegistryOpenSince: h.GetRegistryOpenSince(),
-		Faults: h.GetFaults(), Expiries: h.GetExpiries(), ReasonSentence: h.GetReasonSentence(),
+		Safekeeping: h.GetSafekeeping(),
+		Faults:      h.GetFaults(), Expiries: h.GetExpiries(), ReasonSentence: h.GetReasonSentence(),
 		Authorities: h.GetAuthorities(), CatchingUp: h.GetCatchingUp(),
 		RegistryFails: h.GetRegistryFailingSince() != nil, ReadOnly: h.GetReadOnlySince() != nil,
 	}

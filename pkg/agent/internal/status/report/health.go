@@ -85,6 +85,7 @@ type Health struct {
 	// Only Run uses the rest.
 	measured               time.Time
 	dataDisk, registryDisk *treev1.Disk
+	safekeeping            *treev1.Safekeeping
 	issuedLeaf             *x509.Certificate // the certificate for which issuers was computed
 	issuers                []uint32
 	starts                 starts

@@ -12,6 +12,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/install/backup"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
@@ -80,6 +81,8 @@ var (
 		"Size of the disk of dataDir (data) and of that of the embedded registry (registry).", []string{"disk"}, nil)
 	descRegistryUp = prometheus.NewDesc("fanout_registry_up",
 		"1 if the last check of the registry succeeded. Absent at a witness.", nil, nil)
+	descBackup = prometheus.NewDesc("fanout_backup_timestamp_seconds",
+		"When the last backup was made at this member of headquarters; 0 if none was made.", nil, nil)
 	descCertLifetime = prometheus.NewDesc("fanout_certificate_lifetime_seconds",
 		"Total validity of a certificate of this agent.", []string{"certificate"}, nil)
 	descCertificate = prometheus.NewDesc("fanout_certificate_expiry_timestamp_seconds",
@@ -136,7 +139,7 @@ func (m *Measures) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descSpoolUsed, descSpoolLimit, descSpoolEvicted, descDiskFree, descDiskSize, descRegistryUp, descCertificate,
 		descCertLifetime, descPending, descUnpublished, descConflicts, descDeletions, descExisting, descSpans,
-		descSpansSent, descTerm, descHasRoot, descSigningKey, descProblems,
+		descSpansSent, descTerm, descHasRoot, descSigningKey, descProblems, descBackup,
 		descSiteState, descSiteLag, descSiteLagTime, descSiteLeft, descSitePending, descSiteAccepted, descSiteContact,
 	} {
 		ch <- d
@@ -201,6 +204,9 @@ func (m *Measures) own(ch chan<- prometheus.Metric) {
 			gauge(ch, descCertificate, float64(c.Leaf.NotAfter.Unix()), name)
 			gauge(ch, descCertLifetime, c.Leaf.NotAfter.Sub(c.Leaf.NotBefore).Seconds(), name)
 		}
+	}
+	if m.Config.Headquarters() {
+		gauge(ch, descBackup, float64(max(backup.Last(m.Config.DataDir).Unix(), 0)))
 	}
 	if keys := m.Node.TrustStatus(); keys.Version > 0 {
 		gauge(ch, descSigningKey, float64(keys.Ends.Unix()))

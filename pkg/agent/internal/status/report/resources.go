@@ -8,7 +8,9 @@ import (
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/install/backup"
 	"github.com/fanout-io/fanout/internal/rules/notice"
+	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 )
 
@@ -19,16 +21,30 @@ func (r *Health) addResources(h *treev1.SiteHealth) {
 		if r.Config.Registry.Type == "embedded" {
 			r.registryDisk = r.measure(r.registryDisk, r.Config.Registry.Data)
 		}
+		r.safekeeping = r.readSafekeeping()
 		if r.Identity != nil && !r.Config.TLS.Renew {
 			r.Identity.Refresh() // a site with lasting connections has no handshake that would notice new files
 		}
 	}
 	h.Disk, h.RegistryDisk = r.dataDisk, r.registryDisk
 	h.Expiries = r.expiries()
+	h.Safekeeping = r.safekeeping
 	if r.Identity != nil {
 		h.CertificateExpires = timestamppb.New(r.Identity.NotAfter())
 		h.CertificateRenews = r.Config.TLS.Renew && r.Issuer.Problem() == ""
 		h.Authorities = r.authorityKeys()
+	}
+}
+
+// readSafekeeping returns nil below headquarters, and without TLS. A fabric without TLS, such as the demo, is a trial on
+// one machine.
+func (r *Health) readSafekeeping() *treev1.Safekeeping {
+	if !r.Config.Headquarters() || r.Identity == nil {
+		return nil
+	}
+	return &treev1.Safekeeping{
+		LastBackup: wording.Timestamp(backup.Last(r.Config.DataDir)),
+		HasRootKey: backup.RootKey(r.Config) != "",
 	}
 }
 

@@ -1,0 +1,21 @@
+package backup
+
+import (
+	"os"
+	"path/filepath"
+
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// RootKey returns the file of the private root key if it is still where init has written it, and otherwise "". No backup
+// has that key, so it would be lost with the machine.
+func RootKey(c *config.Config) string {
+	if c.Trust.Root == "" {
+		return ""
+	}
+	file := filepath.Join(filepath.Dir(c.Trust.Root), "root.key")
+	if _, err := os.Stat(file); err != nil {
+		return ""
+	}
+	return file
+}

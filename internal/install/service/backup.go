@@ -1,0 +1,38 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+
+	"github.com/fanout-io/fanout/deploy"
+	"github.com/fanout-io/fanout/internal/files/atomicfile"
+)
+
+const backupService, backupTimer = "fanout-backup.service", "fanout-backup.timer"
+
+// EnableBackups turns on the daily backup of a member of headquarters. It does not start the agent.
+func (s *Systemd) EnableBackups(ctx context.Context) error {
+	err := errors.Join(s.addUnit(ctx, backupService, deploy.BackupService), s.addUnit(ctx, backupTimer, deploy.BackupTimer))
+	if err == nil {
+		err = call(ctx, "systemctl", "enable", "--now", backupTimer) // this also reloads the units
+	}
+	if err != nil {
+		return fmt.Errorf("the daily backup is off (see docs/backup.md): %w", err)
+	}
+	return nil
+}
+
+// addUnit writes a unit, unless a package or the administrator has installed it.
+func (s *Systemd) addUnit(ctx context.Context, name string, text []byte) error {
+	if call(ctx, "systemctl", "cat", name) == nil {
+		return nil
+	}
+	err := atomicfile.Create(filepath.Join(s.Units, name), text, 0o644)
+	if errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	return err
+}

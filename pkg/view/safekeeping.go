@@ -1,0 +1,22 @@
+package view
+
+import (
+	"time"
+
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// safekeeping is the document of problem.Safekeeping.
+type safekeeping struct {
+	Reported   bool      `json:"reported"`
+	LastBackup time.Time `json:"lastBackup,omitzero"`
+	HasRootKey bool      `json:"hasRootKey,omitempty"`
+}
+
+func safekeepingOf(s *treev1.Safekeeping) safekeeping {
+	doc := safekeeping{Reported: s != nil, HasRootKey: s.GetHasRootKey()}
+	if last := moment(s.GetLastBackup()); last != nil {
+		doc.LastBackup = *last
+	}
+	return doc
+}
