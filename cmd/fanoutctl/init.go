@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/internal/auth/validity"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/install/existing"
 	"github.com/fanout-io/fanout/internal/install/pod"
@@ -315,6 +316,7 @@ func (s *firstSite) place() error {
 	}
 	in := func(parts ...string) string { return filepath.Join(append([]string{s.Dir}, parts...)...) }
 	s.Authority, s.Trust, s.TrustKey, s.Access = in("ca"), filepath.Join("trust", rootPublicFile), in("trust", signingKeyFile), in("access.yaml")
+	s.Lifetime = validity.NewFabric
 	if s.print {
 		return nil
 	}

@@ -26,7 +26,7 @@ func (a *Agent) loops() []loop {
 		loops = append(loops, a.links.Run)
 	}
 	if a.Config.Authority.Dir != "" {
-		loops = append(loops, a.issuer.WatchAuthority)
+		loops = append(loops, a.issuer.WatchAuthority, a.issuer.RevokeRemoved)
 	}
 	if a.Identity != nil {
 		loops = append(loops, a.issuer.WatchRevocations, a.issuer.DeleteVoidTokens)

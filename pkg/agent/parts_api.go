@@ -83,7 +83,7 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 	releases, settings := new(promotion.Turns), new(wait.Lock)
 
 	server := func(base *admin.Base) *admin.Server {
-		groups := &admin.GroupHandlers{Base: base, Publisher: a.publisher}
+		groups := &admin.GroupHandlers{Base: base, Publisher: a.publisher, Issuer: authority}
 		publishing := &admin.PublishHandlers{
 			Base: base, Registry: a.registry, Checks: a.Checks, Desired: a.desired, Refs: a.refs, Queue: a.queue,
 			Content: a.content, History: a.history, Pins: a.pins, Publisher: a.publisher,

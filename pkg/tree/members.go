@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/hashicorp/raft"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -132,6 +133,7 @@ func (n *Node) RemoveMember(ctx context.Context, actor, site string) error {
 		gone := &catalogv1.Member{Site: site, RaftAddress: entry.GetRaftAddress(),
 			FabricAddress: entry.GetFabricAddress(), RegistryType: entry.GetRegistryType(), Removed: true}
 		gone.Shared = entry.GetShared() // its records still came from that storage
+		gone.RemovedAt = timestamppb.New(n.cfg.Env.Now())
 		if i >= 0 {
 			_, gone.Incarnation = splitID(conf[i].ID)
 			gone.RaftAddress = string(conf[i].Address)

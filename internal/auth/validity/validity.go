@@ -1,4 +1,4 @@
-// Package validity decides when a certificate begins.
+// Package validity decides when a certificate begins, and how long those of a new fabric last.
 //
 // A certificate begins before it is signed, so that a renewal locks out no machine whose clock is behind. The margin is a
 // hundredth of the lifetime. It can't be one large constant: agents of all versions, and the alerts, take the whole
@@ -12,6 +12,10 @@ import (
 
 	"github.com/fanout-io/fanout/internal/clock"
 )
+
+// NewFabric is the lifetime of sites' certificates that init writes to the configuration. Agents of all versions renew
+// while at least 4/15 of the lifetime are left. So each site has 32 days or more when headquarters fails.
+const NewFabric = 120 * 24 * time.Hour
 
 // maxMargin also covers a clock that is set in the wrong time zone.
 const maxMargin = 24 * time.Hour

@@ -88,6 +88,11 @@ func (s *GroupHandlers) forgetGroup(
 		}
 	}
 	if resp.GetRevoked() { // while the sites are still known, so that the command can be repeated
+		for id := range s.Issuer.RemovedSites(group) { // nobody will report them again
+			if err := s.revokeSites(ctx, []identity.ID{id}, actor); err != nil {
+				return nil, err
+			}
+		}
 		if err := s.revokeSites(ctx, sites, actor); err != nil {
 			return nil, err
 		}

@@ -79,6 +79,6 @@ func (s *GroupHandlers) removalWarnings(site string) []string {
 	if revoked || s.Config.TLS.Cert == "" {
 		return nil
 	}
-	return []string{fmt.Sprintf("the certificate of %s stays valid until it expires; to end it now, run at headquarters: "+
+	return []string{fmt.Sprintf("the certificate of %s stays valid until it expires or is revoked; to end it now, run at headquarters: "+
 		"fanoutctl ca revoke site %[1]s --group %s", site, id.Group)}
 }

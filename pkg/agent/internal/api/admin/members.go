@@ -30,6 +30,7 @@ import (
 type GroupHandlers struct {
 	*Base
 	Publisher *publish.Publisher
+	Issuer    *issuer.Issuer
 }
 
 // AddMember implements adminv1.AdminServiceServer.

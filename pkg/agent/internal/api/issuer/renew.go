@@ -35,7 +35,8 @@ const (
 	// confirmTime is how long headquarters waits for other agents to confirm or refute its clock.
 	confirmTime = time.Minute
 	// leastServing is how long the site's own certificate must still be valid to be good enough for its registry.
-	leastServing = 90 * 24 * time.Hour
+	// It is more than validity.NewFabric, so that a site that has just joined gets the longer certificate at once.
+	leastServing = 180 * 24 * time.Hour
 )
 
 // Problem returns why this site's certificate was not renewed although it should be; "" if all is well.

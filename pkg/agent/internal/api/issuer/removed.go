@@ -1,0 +1,81 @@
+package issuer
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+// A removed member must be out within seven days. It can't renew its certificate, which is enough if that lasts a week.
+// With a longer lifetime, headquarters revokes it. The groups report their removals until they see the revocations.
+
+const (
+	// removalGrace is how long "member add" alone undoes a removal. The rest of the week is for links that are down.
+	removalGrace = 3 * 24 * time.Hour
+	// removalCheck is how often the leader looks for removals.
+	removalCheck = time.Minute
+	// crowdedRevocations is the size of the list from which only people add to it. Otherwise a stolen site could fill
+	// it with invented members, and nobody could revoke that site.
+	crowdedRevocations = 768
+)
+
+// RemovedSites returns the former members of a group and of those below it whose certificates need a revocation, each
+// with the time of its removal. Only the leader of headquarters knows them.
+func (i *Issuer) RemovedSites(top string) iter.Seq2[identity.ID, time.Time] {
+	return func(yield func(identity.ID, time.Time) bool) {
+		lifetime := i.Config.Authority.Lifetime
+		if lifetime <= config.DefaultCertificate {
+			return
+		}
+		for _, g := range i.Node.Health().Groups {
+			if !grouppath.Within(g.GetGroup(), top) {
+				continue
+			}
+			for _, r := range g.GetRemovals() {
+				table := i.Node.Catalog().Access()
+				if len(table.GetRevocations()) >= crowdedRevocations {
+					return
+				}
+				id, at := identity.ID{Group: g.GetGroup(), Site: r.GetSite()}, r.GetAt().AsTime()
+				isMember := slices.ContainsFunc(g.GetSites(), func(s *catalogv1.GroupSite) bool { return s.GetSite() == id.Site })
+				isOut := i.Env.Since(at) > lifetime || revokes(table, id, at)
+				if id.Validate() != nil || isMember || isOut {
+					continue
+				}
+				if !yield(id, at) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// RevokeRemoved revokes the certificates of removed members while this agent leads headquarters, until ctx ends.
+func (i *Issuer) RevokeRemoved(ctx context.Context) {
+	for wait.Sleep(ctx, removalCheck) {
+		if !i.Node.IsRoot() {
+			continue
+		}
+		for id, at := range i.RemovedSites(i.Config.Group) {
+			if i.Env.Since(at) < removalGrace {
+				continue
+			}
+			err := i.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetRevocation{
+				SetRevocation: &catalogv1.SetRevocation{Revocation: &catalogv1.Revocation{Id: id.String()}}}})
+			if err != nil {
+				i.Logger.Warn("the certificate of a removed member was not revoked yet", "member", id.Site, "error", err)
+				break
+			}
+			i.Events.Warning("CertificateRevoked", "", fmt.Sprintf("%s, by %s", id, actor))
+		}
+	}
+}

@@ -1,0 +1,29 @@
+package tree
+
+import (
+	"slices"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/identity"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+)
+
+// maxRemovals bounds the removals in the report of a group.
+const maxRemovals = 16
+
+// unrevokedRemovals returns the latest removals of members whose certificates were not revoked afterwards. Only
+// headquarters can revoke them.
+func unrevokedRemovals(snap *catalog.Snapshot, group string) (out []*treev1.MemberRemoval) {
+	for _, m := range snap.RemovedMembers() {
+		id, at := identity.ID{Group: group, Site: m.GetSite()}.String(), m.GetRemovedAt()
+		revoked := slices.ContainsFunc(snap.Access().GetRevocations(), func(r *catalogv1.Revocation) bool {
+			return r.GetId() == id && r.GetAt().AsTime().After(at.AsTime())
+		})
+		if at != nil && !revoked {
+			out = append(out, &treev1.MemberRemoval{Site: m.GetSite(), At: at})
+		}
+	}
+	slices.SortStableFunc(out, func(a, b *treev1.MemberRemoval) int { return b.GetAt().AsTime().Compare(a.GetAt().AsTime()) })
+	return out[:min(len(out), maxRemovals)]
+}
