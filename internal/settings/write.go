@@ -45,7 +45,8 @@ func (s Settings) Documents() (docs []Document) {
 			DisplayName      string   `yaml:"displayName,omitempty"`
 			groupconfig.Spec `yaml:",inline"`
 			Pull             map[string]any `yaml:"pull,flow,omitempty"`
-		}{g.GetGroups(), g.GetDisplayName(), groupconfig.SpecOf(g.GetValues()), pull}))
+			Fallback         *bool          `yaml:"fallback,omitempty"`
+		}{g.GetGroups(), g.GetDisplayName(), groupconfig.SpecOf(g.GetValues()), pull, g.Fallback}))
 	}
 	if a := s.Access; len(a.GetBindings())+len(a.GetGrants()) > 0 {
 		docs = append(docs, documentOf(KindAccess, "access", accessSpec(a)))

@@ -60,7 +60,7 @@ func (a *attachClient) run() {
 		} else if lost.IsZero() {
 			lost = time.Now()
 		}
-		if !tr.attached && len(cfg.FallbackParents) > 0 && time.Since(lost) >= cfg.Timeouts.Fallback &&
+		if !tr.attached && len(a.l.n.fallbackParents()) > 0 && time.Since(lost) >= cfg.Timeouts.Fallback &&
 			ctx.Err() == nil {
 			tr = fallbacks.attach(0)
 		}

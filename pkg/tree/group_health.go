@@ -80,7 +80,7 @@ func (l *leadership) groupHealth(snap *catalog.Snapshot) *treev1.GroupHealth {
 		FollowsSuccessors: n.followsSuccessors(snap),
 		Demand:            n.demand(), Received: n.Received(snap), Sites: n.groupSites(snap), Keep: snap.Keep(),
 		KeepRule: snap.KeepRule(), Own: ownValues(snap), Removals: unrevokedRemovals(snap, n.cfg.Group),
-		DetachedSince: l.attach.detachedSince(), Parents: n.cfg.Parents, FallbackParents: n.cfg.FallbackParents,
+		DetachedSince: l.attach.detachedSince(), Parents: n.cfg.Parents, FallbackParents: n.fallbackParents(),
 	}
 	if f := snap.Freeze(); f != nil && f.Until.AsTime().After(n.cfg.Env.Now()) {
 		h.Freeze = f

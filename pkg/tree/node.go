@@ -224,6 +224,7 @@ func (n *Node) live(ctx context.Context, r *raft.Raft, disk *raftio.Disk) error 
 	wg.Go(func() { n.joinGroup(inner, r) })
 	wg.Go(func() { n.locateMembers(inner, r) })
 	wg.Go(func() { n.saveKnown(inner) })
+	wg.Go(func() { n.watchFallbackSetting(inner) })
 	wg.Go(func() { n.compareState(inner) })
 	select {
 	case <-ctx.Done():

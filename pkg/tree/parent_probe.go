@@ -106,6 +106,9 @@ func (p *prober) candidates(addrs known.Addresses) []string {
 			out = append(out, addr)
 		}
 	}
+	if len(out) == 0 && len(addrs.Configured) == 0 {
+		return addrs.Learned[:1] // an attempt needs an address, and its error says what is wrong
+	}
 	if len(answered) == 0 || len(out) == 0 {
 		return addrs.Configured
 	}

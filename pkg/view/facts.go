@@ -48,7 +48,7 @@ func (g Group) facts() problem.Group {
 	f := problem.Group{
 		Path: g.Group, Parent: g.Parent, Answers: g.Answers, State: states.Site(g.State), LagSeconds: g.LagSeconds,
 		Reason: g.Sentences.Reason.Message(g.Reason), LastContact: g.LastContact, DetachedSince: g.DetachedSince,
-		OpenProjects: g.OpenProjects,
+		OpenProjects: g.OpenProjects, NoFallback: g.NoFallback,
 	}
 	for _, m := range g.Members {
 		f.Sites = append(f.Sites, m.facts())

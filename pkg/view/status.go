@@ -10,6 +10,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
@@ -187,6 +188,9 @@ func (d Status) item(alike []Problem) statusItem {
 	commandIsNotEnough := first.Args["end"] != "" || slices.Contains(shownWithFix, first.Cause)
 	if commandIsNotEnough {
 		item.Summary += "; " + first.Fix
+	}
+	if i := slices.IndexFunc(alike, func(p Problem) bool { return p.Args[problem.SettingArg] != "" }); i >= 0 {
+		item.Summary += "; " + alike[i].Fix
 	}
 	if len(alike) == 1 && d.WholeFabric { // at headquarters, describe needs a role for all groups
 		item.Command = cmp.Or(item.Command, "fanoutctl describe "+first.Subject.name())

@@ -54,6 +54,8 @@ type Group struct {
 	Answers bool `json:"answers"`
 	// DisplayName is how people call the group, if headquarters has given it a name.
 	DisplayName string `json:"displayName,omitempty"`
+	// NoFallback means that the group does not use the group above its parent while the parent is down.
+	NoFallback bool `json:"noFallback,omitempty"`
 	// OpenProjects are private at headquarters, but a site of the group serves them without a login.
 	OpenProjects []string `json:"openProjects,omitempty"`
 	// MixedProjects and LostTags are differences between the registries of headquarters.
@@ -187,6 +189,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 			EtaSeconds: finite(g.GetEtaSeconds()), DetachedSince: moment(g.GetDetachedSince()),
 			Answers: g.GetAnswers(), DisplayName: g.GetDisplayName(), Sentences: groupSentences(g),
 			OpenProjects: g.GetOpenProjects(), MixedProjects: mixedProjectsOf(g), LostTags: lostTagsOf(g),
+			NoFallback: g.GetNoFallback(),
 		}
 		if doc.Labels == nil {
 			doc.Labels = map[string]string{}

@@ -177,6 +177,22 @@ func Labels(snap *catalog.Snapshot, own string, next *catalogv1.GroupConfigs) ma
 	return labels
 }
 
+// Fallback reports whether the documents let a group use the group above its parent, and which of them decides that.
+func Fallback(all *catalogv1.GroupConfigs, group string) (on bool, document string) {
+	if !HasGrandparent(group) {
+		return false, ""
+	}
+	for _, c := range all.GetConfigs() {
+		if c.Fallback != nil && catalog.MatchPatterns(c.GetGroups(), nil, group) {
+			return c.GetFallback(), c.GetName()
+		}
+	}
+	return false, ""
+}
+
+// HasGrandparent reports whether there is a group above the parent of a group.
+func HasGrandparent(group string) bool { return grouppath.Parent(grouppath.Parent(group)) != "" }
+
 // DisplayNames returns the display names by the paths of their groups.
 func DisplayNames(all *catalogv1.GroupConfigs) map[string]string {
 	names := map[string]string{}

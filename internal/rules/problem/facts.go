@@ -45,6 +45,7 @@ type Group struct {
 	Path, Parent               string
 	Top                        bool // the facts do not have its parent
 	Answers                    bool // its leader responds
+	NoFallback                 bool // it could bypass its parent, but no setting allows that
 	State                      states.Site
 	LagSeconds                 float64
 	Reason                     *sentence.Sentence

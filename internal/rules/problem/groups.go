@@ -78,6 +78,9 @@ func (l *list) addOutage(f Facts, g Group, outages map[string]int) bool {
 		if !wasDownBefore {
 			outages[g.Path] = i
 			l.affect(i, g.Path)
+			if g.NoFallback && l.all[i].Subject.Group == parent {
+				l.all[i].suggestFallback()
+			}
 			return true
 		}
 	}
@@ -96,6 +99,20 @@ func (l *list) addOutage(f Facts, g Group, outages map[string]int) bool {
 	}
 	outages[g.Path] = l.add(p)
 	return true
+}
+
+// SettingArg is the argument of a problem that names the key of a Group document that would have limited its effects.
+const SettingArg = "setting"
+
+// suggestFallback adds to the problem of an unreachable group how the groups below it could have stayed connected.
+func (p *Problem) suggestFallback() {
+	if p.Cause != cause.Unreachable || p.Args[SettingArg] != "" {
+		return
+	}
+	p.Args = map[string]string{SettingArg: "fallback"}
+	p.Fix = sentence.Join(p.Fix, sentence.New("fix-no-fallback",
+		"with fallback: true in a Group document, the groups below bypass %s next time, "+
+			"but that key reaches them only while they are connected", p.Subject.Group))
 }
 
 // IsAwaited reports whether a site has not reported to a new leader yet. It may well be healthy: the leader calls it

@@ -69,6 +69,8 @@ type groupAbove struct {
 	Members    []string `json:"members,omitempty"`
 	// LeadsTo maps a configured address to the one that the agent behind it advertises.
 	LeadsTo map[string]string `json:"leadsTo,omitempty"`
+	// Enabled means that the members are used although no address is configured.
+	Enabled bool `json:"enabled,omitempty"`
 }
 
 // Open reads a book, and keeps what still applies under a configuration.
@@ -178,7 +180,8 @@ func (g *groupAbove) routeTo(advertised string) string {
 
 // Addresses says where a site looks for a group above it. The slices are read only.
 type Addresses struct {
-	// Configured are those in the site's file. Learned are those of the other members; none if none is configured.
+	// Configured are those in the site's file. Learned are those of the other members; none if none is configured,
+	// except after EnableFallback.
 	Configured, Learned []string
 	// Former are the configured addresses of members that have left the group, or have moved.
 	Former []string
@@ -197,7 +200,7 @@ func (b *Book) Addresses(role Role) Addresses {
 	for _, member := range g.Members {
 		addr := g.routeTo(member)
 		out.Routes = append(out.Routes, addr)
-		if len(g.Configured) > 0 && !slices.Contains(g.Configured, addr) {
+		if (len(g.Configured) > 0 || g.Enabled) && !slices.Contains(g.Configured, addr) {
 			out.Learned = append(out.Learned, addr)
 		}
 	}
@@ -243,6 +246,14 @@ func (a Above) InOrder() []string {
 		}
 	}
 	return append(inUse, others...)
+}
+
+// EnableFallback sets whether the members of the fallback parent are used although none is configured.
+func (b *Book) EnableFallback(on bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.state.Fallback.Enabled = on
+	b.changed.Set()
 }
 
 // SetMembers replaces the raft addresses of the other voters of the site's own group, by site.

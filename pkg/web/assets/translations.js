@@ -149,6 +149,7 @@ export const translations = {
   "fix-frozen-image-lost": ["如果该镜像已彻底丢失，请解冻，让 {0} 获取当前的镜像", "if that image is gone for good, end the freeze, so that %s gets the current one"],
   "full-stop": ["{0}。"],
   "fix-group-unreachable": ["启动 {0} 的 Agent，或排查从它们到上级分组的网络", "start the agents of %s, or fix the network from them to the group above"],
+  "fix-no-fallback": ["在 Group 文档中设置 fallback: true，下级分组下次即可绕过 {0}，但该设置只能在它们保持连接时送达"],
   "fix-harbor-account": ["{0} 已过期或已禁用，或 {1} 中的密码有误；以 Harbor 管理员身份在 {2} 上运行：{3}", "%s has expired or is disabled, or %s has the wrong password; as an administrator of Harbor, run at %s: %s"],
   "fix-harbor-setup": ["以 Harbor 管理员身份在 {0} 上运行：{1}", "as an administrator of Harbor, run at %s: %s"],
   "has-expired": ["{0} 已过期"],

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -216,6 +217,7 @@ func (s *StatusHandlers) describeGroup(d *adminv1.DescribeResponse, view tree.He
 			d.KeepRule = h.GetKeepRule()
 			noteParents(d, h)
 			describeValues(d, h, s.Node.Catalog().GroupConfigs())
+			describeFallback(d, h, s.Node.Catalog().GroupConfigs())
 		}
 	}
 	if d.GetName() == s.Config.Group {
@@ -237,6 +239,19 @@ func describeValues(d *adminv1.DescribeResponse, h *treev1.GroupHealth, all *cat
 			d.Notes = append(d.Notes, "it ignores the Group document "+v.Document+" until all of its agents are upgraded")
 			return
 		}
+	}
+}
+
+// describeFallback adds the key fallback, if a document sets it.
+func describeFallback(d *adminv1.DescribeResponse, h *treev1.GroupHealth, all *catalogv1.GroupConfigs) {
+	on, document := groupconfig.Fallback(all, h.GetGroup())
+	if document == "" {
+		return
+	}
+	d.Values = append(d.Values, &adminv1.GroupValue{Key: "fallback", Value: strconv.FormatBool(on), Document: document})
+	if on && len(h.GetFallbackParents()) == 0 {
+		d.Notes = append(d.Notes, "it has reported no fallback parents: the key fallback has not reached it, or "+
+			"its agents or those of its parent are too old")
 	}
 }
 

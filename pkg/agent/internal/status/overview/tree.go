@@ -43,6 +43,7 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 			g.State, g.Reason, g.Position = string(states.Degraded), t.GetNoRoot(), o.Node.Catalog().Position()
 		}
 		out := o.TreeGroup(g, sites[path], head)
+		out.NoFallback = o.lacksFallback(g)
 		if path == o.Config.Group && o.Config.Headquarters() {
 			out.MixedProjects, out.LostTags = mixedProjects(sites[path]), lostTags(o.Node.Catalog())
 		}
@@ -58,6 +59,19 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	t.Unpublished = t.GetUnpublished()[:min(len(t.GetUnpublished()), maxUnpublished)]
 	t.Unread = o.UnreadRegistries()
 	return t
+}
+
+// lacksFallback reports whether a group could have a fallback parent, but has none. Its report decides, since a document
+// may not have reached it. A new leader has no report of a group that is cut off, and goes by the documents.
+func (o *Overview) lacksFallback(g *treev1.GroupHealth) bool {
+	if !groupconfig.HasGrandparent(g.GetGroup()) || len(g.GetFallbackParents()) > 0 {
+		return false
+	}
+	if hasReported := len(g.GetParents()) > 0; hasReported {
+		return true
+	}
+	on, _ := groupconfig.Fallback(o.Node.Catalog().GroupConfigs(), g.GetGroup())
+	return !on
 }
 
 // Members returns a tree that has only the members of this root's own group.
