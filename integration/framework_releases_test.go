@@ -189,7 +189,7 @@ var storageFormats = []struct {
 	{8, "f0f9bd54a67ad0a583057e39f302316455881563", true},
 	{9, "f3cb5cde482e9e48827476bbc3258cb68ddfce79", true},
 	{9, "33054cca9b5379a2097c49ba45a87cc5252962eb", true},
-	{10, "db5cd02bf2cb36173b0667c39e63ffaedf743e82", false},
+	{10, "db5cd02bf2cb36173b0667c39e63ffaedf743e82", true},
 }
 
 // Files that users of the first release have written.

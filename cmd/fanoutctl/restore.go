@@ -121,6 +121,9 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		if err := prepareService(ctx, systemd, dataDirs); err != nil {
 			return err
 		}
+		if err := systemd.EnableBackups(ctx); err != nil {
+			fmt.Fprintln(a.stderr, "Warning: "+err.Error())
+		}
 		doc.Start, _ = systemd.StartCommand()
 	}
 	if cfg != nil { // first, because an agent may start as soon as its configuration exists
