@@ -15,7 +15,10 @@ const maxRemovals = 16
 // unrevokedRemovals returns the latest removals of members whose certificates were not revoked afterwards. Only
 // headquarters can revoke them.
 func unrevokedRemovals(snap *catalog.Snapshot, group string) (out []*treev1.MemberRemoval) {
-	for _, m := range snap.RemovedMembers() {
+	for _, m := range snap.AllMembers() {
+		if !m.GetRemoved() {
+			continue
+		}
 		id, at := identity.ID{Group: group, Site: m.GetSite()}.String(), m.GetRemovedAt()
 		revoked := slices.ContainsFunc(snap.Access().GetRevocations(), func(r *catalogv1.Revocation) bool {
 			return r.GetId() == id && r.GetAt().AsTime().After(at.AsTime())
