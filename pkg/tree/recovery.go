@@ -294,9 +294,7 @@ func (l *leadership) describeObstacles(report *treev1.RecoveryReport) {
 }
 
 func hasPolicy(snap *catalog.Snapshot, repository string) bool {
-	return slices.ContainsFunc(snap.Policies(), func(p *catalogv1.Policy) bool {
-		return catalog.MatchPatterns(p.GetRepositories(), nil, repository)
-	})
+	return snap.PolicyFor(repository) != nil
 }
 
 // hold notes that the repository of a record from below may have lost a policy. The record needs no signature, since the

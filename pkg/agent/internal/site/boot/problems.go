@@ -6,7 +6,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
-	"github.com/fanout-io/fanout/pkg/catalog"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 )
@@ -43,10 +42,8 @@ func (l *Loader) Notices() (out []*treev1.Trouble) {
 		out = append(out, causes.FoundEmpty(l.config.DataDir))
 	}
 	snap := l.Node.Catalog()
-	held := slices.Clone(snap.Recovery().GetHeld())
-	for _, p := range snap.Policies() {
-		held = slices.DeleteFunc(held, func(repo string) bool { return catalog.MatchPatterns(p.GetRepositories(), nil, repo) })
-	}
+	hasPolicy := func(repo string) bool { return snap.PolicyFor(repo) != nil }
+	held := slices.DeleteFunc(slices.Clone(snap.Recovery().GetHeld()), hasPolicy)
 	if len(held) > 0 {
 		out = append(out, causes.PolicyLost(held))
 	}
