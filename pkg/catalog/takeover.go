@@ -10,9 +10,6 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// takeoverPrefix begins the ID of a revocation that is a takeover.
-const takeoverPrefix = revocation.CutoverPrefix
-
 // Takeover lets sites in shadow mode change repositories that a replication rule of Harbor filled before.
 //
 // It is stored as a revocation: what is revoked is the right of the rule to fill these repositories. So it reaches
@@ -31,7 +28,7 @@ type Takeover struct {
 
 // ID returns the ID of the revocation.
 func (t Takeover) ID() string {
-	return takeoverPrefix + url.Values{"rule": {t.Rule}, "site": t.Sites, "repository": {t.Repository}}.Encode()
+	return revocation.CutoverPrefix + url.Values{"rule": {t.Rule}, "site": t.Sites, "repository": {t.Repository}}.Encode()
 }
 
 // Validate returns an error if a takeover can't be stored.
@@ -51,12 +48,14 @@ func (t Takeover) Has(site, repository string) bool {
 }
 
 // IsTakeover reports whether a revocation is a takeover.
-func IsTakeover(r *catalogv1.Revocation) bool { return strings.HasPrefix(r.GetId(), takeoverPrefix) }
+func IsTakeover(r *catalogv1.Revocation) bool {
+	return strings.HasPrefix(r.GetId(), revocation.CutoverPrefix)
+}
 
 // Takeovers returns what fanout has taken over from Harbor.
 func Takeovers(a *catalogv1.Access) (out []Takeover) {
 	for _, r := range a.GetRevocations() {
-		text, ok := strings.CutPrefix(r.GetId(), takeoverPrefix)
+		text, ok := strings.CutPrefix(r.GetId(), revocation.CutoverPrefix)
 		if !ok {
 			continue
 		}

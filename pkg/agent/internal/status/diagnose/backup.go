@@ -10,9 +10,6 @@ import (
 )
 
 const (
-	// backupAge is how long a machine of headquarters may go without a backup.
-	backupAge = problem.BackupAge
-
 	backupCheck = "backup"
 	makeBackups = "run fanoutctl backup FILE on this machine every day, or: " +
 		"systemctl enable --now fanout-backup.timer && systemctl start fanout-backup"
@@ -22,7 +19,7 @@ const (
 func (d *Doctor) checkBackup(now time.Time) Check {
 	snap, due := d.Node.Catalog(), false
 	for oldest := range snap.Since(0) {
-		due = now.Sub(oldest.GetPublishedAt().AsTime()) > backupAge
+		due = now.Sub(oldest.GetPublishedAt().AsTime()) > problem.BackupAge
 		break
 	}
 	servesOthers := d.Config.TLS.Cert != "" && d.hasGroupsBelow() // without TLS, all sites are on this machine
@@ -46,7 +43,7 @@ func judgeBackup(dataDir string, due bool, now time.Time) Check {
 		return Warn(name, "none was made on this machine", makeBackups)
 	case last.IsZero():
 		return ok(name, "none was made on this machine yet; fanoutctl backup makes one")
-	case now.Sub(last) > backupAge:
+	case now.Sub(last) > problem.BackupAge:
 		return Warn(name, "the last one on this machine is "+phrase.Count(hours/24, "day")+" old", makeBackups)
 	}
 	return ok(name, "the last one on this machine is less than "+phrase.Count(hours+1, "hour")+" old")

@@ -14,6 +14,7 @@ import (
 	"github.com/fanout-io/fanout/internal/install/serving"
 	"github.com/fanout-io/fanout/internal/names/hosts"
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/pkg/trust"
 )
 
@@ -51,7 +52,7 @@ func versionIf(has bool) uint64 {
 }
 
 func (d *Doctor) recentBackup(now time.Time) *adminv1.Essential {
-	return &adminv1.Essential{Name: backupCheck, Version: versionIf(now.Sub(backup.Last(d.Config.DataDir)) <= backupAge),
+	return &adminv1.Essential{Name: backupCheck, Version: versionIf(now.Sub(backup.Last(d.Config.DataDir)) <= problem.BackupAge),
 		Problem: "{site} has made a backup in the last week, but this machine has not", Mend: makeBackups}
 }
 
