@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"regexp"
-	"slices"
 
 	"go.yaml.in/yaml/v3"
 
@@ -22,7 +21,34 @@ var (
 // members, and takes no old tag of the registry for a push. It returns a sentence for each change. A file that needs
 // none stays exactly as it is.
 func (a *Archive) StartAlone() (changes []string, err error) {
-	text, flaw := textfile.Decode(a.Config.Data)
+	doc, err := parseConfig(a.Config.Data)
+	if err != nil {
+		return nil, err
+	}
+	top := doc.Content[0]
+	raft := valueOf(top, "raft")
+	if members := valueOf(raft, "members"); len(members.Content) > 2 { // a key and a value for each
+		removeKey(raft, "members") // the default is the site itself
+		changes = append(changes, "raft.members was removed, so that the agent starts alone. The other members can join again.")
+	}
+	if existing := valueOf(valueOf(top, "publish"), "existing"); existing.Value != "" && existing.Value != "ignore" {
+		existing.SetString("ignore")
+		changes = append(changes, "publish.existing was set to ignore, so that the old tags of the registry are not taken for pushes.")
+	}
+	if len(changes) == 0 {
+		return nil, nil
+	}
+	text, err := formatConfig(doc)
+	if err != nil {
+		return nil, err
+	}
+	a.Config.Data = text
+	return changes, nil
+}
+
+// parseConfig returns the document of a configuration, with stand-ins for its variables. The document is not empty.
+func parseConfig(data []byte) (*yaml.Node, error) {
+	text, flaw := textfile.Decode(data)
 	if flaw != nil {
 		return nil, errors.New(flaw.Text)
 	}
@@ -33,28 +59,18 @@ func (a *Archive) StartAlone() (changes []string, err error) {
 	if len(doc.Content) == 0 {
 		return nil, errors.New("it is empty")
 	}
-	top := doc.Content[0]
-	raft := valueOf(top, "raft")
-	if members := valueOf(raft, "members"); len(members.Content) > 2 { // a key and a value for each
-		at := slices.Index(raft.Content, members)
-		raft.Content = slices.Delete(raft.Content, at-1, at+1) // the default is the site itself
-		changes = append(changes, "raft.members was removed, so that the agent starts alone. The other members can join again.")
-	}
-	if existing := valueOf(valueOf(top, "publish"), "existing"); existing.Value != "" && existing.Value != "ignore" {
-		existing.SetString("ignore")
-		changes = append(changes, "publish.existing was set to ignore, so that the old tags of the registry are not taken for pushes.")
-	}
-	if len(changes) == 0 {
-		return nil, nil
-	}
+	return &doc, nil
+}
+
+// formatConfig returns the text of a document from parseConfig, with its variables.
+func formatConfig(doc *yaml.Node) ([]byte, error) {
 	var out bytes.Buffer
 	encoder := yaml.NewEncoder(&out)
 	encoder.SetIndent(2)
-	if err := errors.Join(encoder.Encode(&doc), encoder.Close()); err != nil {
+	if err := errors.Join(encoder.Encode(doc), encoder.Close()); err != nil {
 		return nil, err
 	}
-	a.Config.Data = standIn.ReplaceAll(out.Bytes(), []byte("$${${1}}"))
-	return changes, nil
+	return standIn.ReplaceAll(out.Bytes(), []byte("$${${1}}")), nil
 }
 
 // valueOf returns the value of a key in a mapping, or an empty node.

@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bytes"
 	"errors"
 	"io/fs"
 	"os"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/files/boltfile"
-	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/internal/rules/recovery"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/store"
@@ -85,17 +83,13 @@ func LeaveStandby(cfg *config.Config) error {
 // AsHeadquarters turns the configuration of a standby into that of the only member of headquarters. It takes the registry
 // and the settings of the group from another configuration, and keeps all other keys with their comments.
 func AsHeadquarters(standby, other []byte) ([]byte, error) {
-	text, flaw := textfile.Decode(standby)
-	if flaw != nil {
-		return nil, errors.New(flaw.Text)
-	}
-	text = variable.ReplaceAll(text, []byte("fanout-variable-${1}-"))
-	var doc, otherDoc yaml.Node
-	if err := errors.Join(yaml.Unmarshal(text, &doc), yaml.Unmarshal(other, &otherDoc)); err != nil {
+	doc, err := parseConfig(standby)
+	if err != nil {
 		return nil, err
 	}
-	if len(doc.Content) == 0 || len(otherDoc.Content) == 0 {
-		return nil, errors.New("it is empty")
+	otherDoc, err := parseConfig(other)
+	if err != nil {
+		return nil, err
 	}
 	top, from := doc.Content[0], otherDoc.Content[0]
 	removeKey(valueOf(top, "raft"), "standby")
@@ -108,13 +102,7 @@ func AsHeadquarters(standby, other []byte) ([]byte, error) {
 	} else {
 		copyKey(top, from, "holds")
 	}
-	var out bytes.Buffer
-	encoder := yaml.NewEncoder(&out)
-	encoder.SetIndent(2)
-	if err := errors.Join(encoder.Encode(&doc), encoder.Close()); err != nil {
-		return nil, err
-	}
-	return standIn.ReplaceAll(out.Bytes(), []byte("$${${1}}")), nil
+	return formatConfig(doc)
 }
 
 func removeKey(mapping *yaml.Node, key string) {
