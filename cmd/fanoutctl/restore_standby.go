@@ -57,7 +57,7 @@ func (a *app) addFromStandby(cmd *cobra.Command, finishing *finishFlags) {
 	registryFlags(own, &s.Registry)
 	cmd.Flags().AddFlagSet(own)
 	wanted := cmd.Flags().Bool("from-standby", false, "make the standby on this machine headquarters, and finish")
-	for _, other := range []string{"finish", "dry-run", "dir", "no-service"} {
+	for _, other := range []string{"finish", "fresh", "dry-run", "dir", "no-service"} {
 		cmd.MarkFlagsMutuallyExclusive("from-standby", other)
 	}
 	cmd.Long += `
