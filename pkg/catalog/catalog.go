@@ -172,7 +172,7 @@ type state struct {
 
 	episodes sorted.Set[*catalogv1.Episode] // by number
 
-	recovery *catalogv1.Recovery // nil: headquarters was never restored; replaced, never modified
+	recovery *catalogv1.Recovery // nil: this group stores nothing about a restore; replaced, never modified
 
 	groupLevel uint32 // see Snapshot.Level
 }

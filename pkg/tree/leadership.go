@@ -47,7 +47,7 @@ type leadership struct {
 	roster        atomic.Pointer[treev1.Roster]
 	// heartbeats counts those that were sent to children.
 	heartbeats atomic.Uint64
-	// restores counts the running calls of RestoreRecords.
+	// restores counts the restores that are being written to the log.
 	restores atomic.Int32
 	// restoring is held while a catalog is restored, or a restore is finished.
 	restoring wait.Lock

@@ -11,7 +11,8 @@ import (
 )
 
 // AccessOpenSince returns since when everybody with a user certificate may do everything. It is zero if roles apply, and
-// without TLS, since then only users of this machine can call the agent. Nor is it while users are refused for a restore.
+// without TLS, since then only users of this machine can call the agent.
+// It is also zero while a restore keeps the users out.
 func (m *Member) AccessOpenSince(id *identity.Source) time.Time {
 	if id == nil || !m.Replayed() || m.AccessInDoubt() {
 		return time.Time{}
