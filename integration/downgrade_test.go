@@ -1,11 +1,6 @@
 package integration
 
-import (
-	"fmt"
-	"math/rand/v2"
-	"os"
-	"testing"
-)
+import "testing"
 
 // TestDowngrade_Long installs a release and upgrades it. It then takes a city and headquarters back with the commands of
 // docs/upgrade.md, and upgrades them again.
@@ -17,6 +12,7 @@ func TestDowngrade_Long(t *testing.T) {
 	for _, release := range []struct{ version, commit string }{
 		{"0.3.0", "a52c61ef93b7a32ece8dbfc1031e631eb1fe69fd"},
 		{"0.4.0", "33054cca9b5379a2097c49ba45a87cc5252962eb"},
+		{"0.5.0", "db5cd02bf2cb36173b0667c39e63ffaedf743e82"},
 	} {
 		t.Run(release.version, func(t *testing.T) {
 			old := releasePrograms(t, release.commit)
@@ -49,15 +45,9 @@ func TestDowngrade_Long(t *testing.T) {
 
 // installRelease installs headquarters and two cities with the programs in a directory.
 func installRelease(t *testing.T, programs string) *operated {
-	manual, err := os.ReadFile("../docs/upgrade.md")
-	o := &operated{t: t, subnet: fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), 1+rand.IntN(250)), home: t.TempDir(),
-		manual: string(manual), sites: map[string]*machine{}, stop: map[string]func(){}}
-	o.must(err)
-	hq := o.at("hq-a")
-	hq.installed = programs
-	_, err = hq.run(o.home, "fanoutctl", append([]string{"init", "--site", "hq-a"}, hq.flags()...)...)
-	o.must(err)
-	o.start("hq-a")
+	o := newOperated(t, "upgrade.md")
+	o.at("hq-a").installed = programs
+	o.initHeadquarters()
 	for _, site := range []string{"city", "other"} {
 		o.at(site).installed = programs
 		o.join(site, "fanoutctl token create --group hq/"+site+" --site "+site)

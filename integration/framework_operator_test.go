@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -31,6 +32,7 @@ type machine struct {
 	dir  string
 	// installed is the directory of the programs, and the only one in PATH; without it, they are those of this test.
 	installed string
+	process   *os.Process // of the last agent
 }
 
 func (m *machine) command(ctx context.Context, program string, args ...string) *exec.Cmd {
@@ -69,6 +71,7 @@ func (m *machine) agent(args ...string) (end func()) {
 	if err := cmd.Start(); err != nil {
 		m.t.Fatal(err)
 	}
+	m.process = cmd.Process
 	end = sync.OnceFunc(func() {
 		stop()
 		_ = cmd.Wait()
@@ -97,6 +100,25 @@ type operated struct {
 	stop                 map[string]func()
 }
 
+// newOperated returns an empty tree whose operator reads some pages of the manual.
+func newOperated(t *testing.T, pages ...string) *operated {
+	o := &operated{t: t, subnet: fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), 1+rand.IntN(250)), home: t.TempDir(),
+		sites: map[string]*machine{}, stop: map[string]func(){}}
+	for _, page := range pages {
+		text, err := os.ReadFile(filepath.Join("..", "docs", page))
+		o.must(err)
+		o.manual += string(text)
+	}
+	return o
+}
+
+func (o *operated) initHeadquarters() {
+	hq := o.at("hq-a")
+	_, err := hq.run(o.home, "fanoutctl", append([]string{"init", "--site", "hq-a"}, hq.flags()...)...)
+	o.must(err)
+	o.start("hq-a")
+}
+
 func (o *operated) must(err error) {
 	o.t.Helper()
 	if err != nil {
@@ -115,6 +137,12 @@ func (o *operated) path(site, name string) string { return filepath.Join(o.at(si
 
 func (o *operated) start(site string) {
 	o.stop[site] = o.at(site).agent("--config", o.path(site, "etc/fanoutd.yaml"))
+}
+
+// kill ends an agent before it can tell the others.
+func (o *operated) kill(site string) {
+	o.must(o.at(site).process.Kill())
+	o.stop[site]()
 }
 
 // commands returns the commands below a heading of the manual, with the paths of this test.
@@ -200,11 +228,9 @@ func (o *operated) restore() {
 	}
 	o.must(os.CopyFS(o.path("hq-a", "data/registry"), os.DirFS(filepath.Join(o.home, "registry"))))
 	o.start("hq-a")
-	o.ctl("hq-a", steps[1])
-	for _, site := range []string{"gd-a", "hn-a", "sz-a"} {
-		o.finds(site, `loses 1 record (team/app:2)"`)
-		o.ctl(site, "fanoutctl epoch accept", "loses 1 record (team/app:2).")
-	}
+	o.ctl("hq-a", steps[1]+" --dry-run", "hq/gd", "hq/hn", "team/app:2")
+	o.ctl("hq-a", steps[1]+" --yes", "The restore is finished")
+	o.ctl("hq-a", "fanoutctl images", "team/app:2")
 	o.ctl("hq-a", "fanoutctl token create --user alice") // the authority is back
 }
 

@@ -86,6 +86,7 @@ func TestHeadquartersRestoredFromABackup_Long(t *testing.T) {
 				put(fmt.Sprintf("app/web:%d", i), fs, sites["hq-b"])
 			}
 			hq.requireCtlFails("dataDir", "catalog", "restore", backup)
+			fs.requireCtlFails("no foreign epoch", "epoch", "accept")
 
 			destroyGroup(c.keep, hq, sites["hq-b"])
 			gd.start()
@@ -130,7 +131,10 @@ func TestHeadquartersRestoredFromABackup_Long(t *testing.T) {
 			waitServes(t, fs, "app/new:1", digests["app/new:1"])
 			waitServes(t, fs, "app/web:5", digests["app/web:5"])
 			waitServes(t, fs, "app/web:4", digests["app/web:4"]) // no longer in the catalog, so it stays
-			fs.requireCtlFails("no foreign epoch", "epoch", "accept")
+			fs.ctlJSON(&accepted, "epoch", "accept")             // each step of a restore can be repeated
+			if accepted.Epoch != restored.Epoch || accepted.Held != restored.Epoch {
+				t.Errorf("accepted again: %+v", accepted)
+			}
 			root := rootOf(t, sites, hq)
 			for s, reason := range map[*site]string{root: "CatalogRestored", fs: "EpochAccepted"} {
 				out, _ := s.ctl("events", "-o", "json")

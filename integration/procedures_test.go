@@ -1,9 +1,6 @@
 package integration
 
 import (
-	"errors"
-	"fmt"
-	"math/rand/v2"
 	"os"
 	"testing"
 )
@@ -14,14 +11,8 @@ func TestProcedures_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	members, err := os.ReadFile("../docs/members.md")
-	backup, backupErr := os.ReadFile("../docs/backup.md")
-	o := &operated{t: t, subnet: fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), 1+rand.IntN(250)), home: t.TempDir(),
-		manual: string(members) + string(backup), sites: map[string]*machine{}, stop: map[string]func(){}}
-	o.must(errors.Join(err, backupErr))
-	_, err = o.at("hq-a").run(o.home, "fanoutctl", append([]string{"init", "--site", "hq-a"}, o.at("hq-a").flags()...)...)
-	o.must(err)
-	o.start("hq-a")
+	o := newOperated(t, "members.md", "backup.md")
+	o.initHeadquarters()
 	for _, s := range [][2]string{{"hq/gd", "gd-a"}, {"hq/hn", "hn-a"}, {"hq/shop", "shop"}, {"hq/gd/sz", "sz-a"}} {
 		o.join(s[1], "fanoutctl token create --group "+s[0]+" --site "+s[1])
 	}

@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"os"
 	"strings"
@@ -22,8 +21,7 @@ func TestStandby_Long(t *testing.T) {
 		t.Skip("it runs five agents")
 	}
 	t.Parallel()
-	o := &operated{t: t, subnet: fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), 1+rand.IntN(250)), home: t.TempDir(),
-		sites: map[string]*machine{}, stop: map[string]func(){}}
+	o := newOperated(t)
 	read := func(site, name string) []byte {
 		data, err := os.ReadFile(o.path(site, name))
 		o.must(err)
@@ -33,9 +31,7 @@ func TestStandby_Long(t *testing.T) {
 		line := strings.Fields(o.ctl(at, "fanoutctl token create --site "+site+" "+flags))
 		o.stop[site] = o.at(site).agent(append(line[1:], o.at(site).flags()...)...)
 	}
-	_, err := o.at("hq-a").run(o.home, "fanoutctl", append([]string{"init", "--site", "hq-a"}, o.at("hq-a").flags()...)...)
-	o.must(err)
-	o.start("hq-a")
+	o.initHeadquarters()
 	o.join("gd-a", "fanoutctl token create --group hq/gd --site gd-a")
 	o.join("sz-a", "fanoutctl token create --group hq/gd/sz --site sz-a")
 	join("hq-a", "dr", "--standby")
@@ -62,7 +58,7 @@ func TestStandby_Long(t *testing.T) {
 
 	restore := "fanoutctl restore --from-standby --yes --config " + o.path("dr", "etc/fanoutd.yaml") + " --registry-host " + o.at("dr").host
 	before := read("dr", "etc/fanoutd.yaml")
-	_, err = o.try("dr", restore)
+	_, err := o.try("dr", restore)
 	o.must(checkContains(fmt.Sprint(err), "still answers"))
 	if !bytes.Equal(before, read("dr", "etc/fanoutd.yaml")) {
 		t.Fatal("the refused command has changed the configuration")

@@ -44,7 +44,7 @@ func TestUpgrade_Long(t *testing.T) {
 			slices.Reverse(top)
 			u.pass("from the bottom", top)
 			if f.refused {
-				u.refusesTheOld()
+				u.refusesTheOld(f.format)
 			}
 		})
 	}
@@ -431,24 +431,35 @@ func (u *upgrade) saved(path string) {
 	}
 }
 
-// refusesTheOld starts the old release again in an upgraded group. It stops, and reports what to do. Nothing
+// firstWaitingFormat is the storage format of 0.5.0, the first release that keeps running when it finds newer data.
+const firstWaitingFormat = 10
+
+// refusesTheOld starts the old release again in an upgraded group. It stops or waits, and reports what to do. Nothing
 // is lost.
-func (u *upgrade) refusesTheOld() {
+func (u *upgrade) refusesTheOld(format int) {
 	t, s := u.t, u.sites["hq-w"]
 	t.Helper()
 	s.stop()
 	s.binary = filepath.Join(u.old.dir, "fanoutd")
 	s.start()
-	eventually(t, "the old release stops", func() error {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if !strings.Contains(s.log.String(), "upgrade this agent") {
-			return errors.New("it still runs")
-		}
-		return nil
-	})
-	_ = s.cmd.Wait() // it has failed
-	s.killed = true  // the last output of the program is not a line of the log
+	waitLogged := func(words string) {
+		eventually(t, "the old release refuses the data", func() error {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			if !strings.Contains(s.log.String(), words) {
+				return fmt.Errorf("its log does not say %q", words)
+			}
+			return nil
+		})
+	}
+	if format >= firstWaitingFormat {
+		waitLogged("data of a newer version")
+		s.stop()
+	} else {
+		waitLogged("upgrade this agent")
+		_ = s.cmd.Wait() // it has failed
+		s.killed = true  // the last output of the program is not a line of the log
+	}
 	s.binary = ""
 	s.start()
 	s.waitReady()
