@@ -105,7 +105,7 @@ var actions = map[string]string{
 	"clock accept": "AcceptClock", "epoch accept": "AcceptEpoch",
 	"audit": "Calls", "bug-report": "BugReport",
 	"catalog save": "SaveCatalog", "catalog restore": "RestoreCatalog", "catalog adopt": "RestoreCatalog",
-	"restore --finish": "FinishRestore",
+	"restore --finish": "FinishRestore", "restore --from-standby": "CheckStandby",
 }
 
 // verbOf returns what a command needs in a group.

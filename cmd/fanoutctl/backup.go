@@ -57,6 +57,9 @@ func (a *app) backUp(ctx context.Context, config, name string) error {
 	switch path, _ := filepath.Abs(name); {
 	case !cfg.Headquarters():
 		return &advice.Problem{What: cfg.Group + " is not headquarters, and gets its catalog from its parent", Hint: where}
+	case cfg.Raft.Standby:
+		return &advice.Problem{What: cfg.Site + " is a standby, whose configuration can't run a headquarters",
+			Hint: "Back up another member, or save only the catalog: fanoutctl catalog save FILE"}
 	case a.flags.context != "" || a.flags.server != "" && a.flags.server != socket:
 		return wrongUsage("a backup uses only the agent on this machine", "Leave out --server and --context.")
 	case slices.Contains(contents.Files, path):

@@ -162,7 +162,8 @@ With signed records, groups follow a restored headquarters without this command.
 The group keeps the tags and settings that are newer than the backup of headquarters, unless you add
 --move-back. You can also add that later. Tags that are not in the new catalog stay in any case.
 
-The command says what the group has that headquarters lacks. To see that first, run "fanoutctl doctor".
+The command says what the group loses in any case; "fanoutctl doctor" shows that beforehand. What
+--move-back would give up is listed by "fanoutctl status" once the group follows.
 
 To withdraw an acceptance, accept the epoch that the group already has.`,
 		Example: `  fanoutctl --server gd-a:7400 epoch accept`,

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
@@ -55,8 +56,8 @@ starts an empty catalog instead, without policies, roles and revocations. docs/b
 			switch {
 			case finish && fresh:
 				return errors.New("use either --finish or --fresh")
-			case finishing.order.DryRun && !finish:
-				return errors.New("--dry-run needs --finish")
+			case proto.Size(&finishing.order) > 0 && !finish:
+				return errors.New("--dry-run, --skip-offline, --replace and --without-policies need --finish")
 			case finish || fresh:
 				return noArgs(cmd, given)
 			}

@@ -121,6 +121,11 @@ func (a *app) restoreFromStandby(ctx context.Context, s *standbySite, finishing 
 	if err := a.talk(ctx, func(ctx context.Context, c *client.Client) error { return a.finishRestore(ctx, c, finishing) }); err != nil {
 		return err
 	}
+	if s.systemd != nil && s.systemd.HasUnit(ctx) {
+		if err := s.systemd.EnableBackups(ctx); err != nil {
+			fmt.Fprintln(a.stderr, "Warning: "+err.Error())
+		}
+	}
 	for _, line := range s.changesForPipelines() {
 		fmt.Fprintln(a.stderr, screen.Clean(line))
 	}

@@ -207,7 +207,7 @@ func (n *newcomer) setUpService(ctx context.Context, systemd *service.Systemd, d
 		return err
 	}
 	complete := doc.Existed && systemd.Started(ctx)
-	if !complete && grouppath.Parent(n.Site.Group) == "" {
+	if !complete && grouppath.Parent(n.Site.Group) == "" && !isStandby(doc.Config) {
 		if err := systemd.EnableBackups(ctx); err != nil {
 			fmt.Fprintf(n.stderr, "Warning: %v\n", err)
 		}

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/install/backup"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/config"
 )
 
 // errLeavesStandby ends the agent of a standby that "fanoutctl restore --from-standby" has made headquarters.
@@ -47,3 +49,13 @@ func watchStandby(ctx context.Context, source configuration, stop context.Cancel
 }
 
 func leavesStandby(ctx context.Context) bool { return errors.Is(context.Cause(ctx), errLeavesStandby) }
+
+// isStandby reports whether a configuration file is that of a standby.
+func isStandby(file string) bool {
+	data, err := os.ReadFile(file)
+	if err != nil {
+		return false
+	}
+	cfg, err := config.Parse(file, data, os.LookupEnv)
+	return err == nil && cfg.Raft.Standby
+}

@@ -19,9 +19,9 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	enroll "github.com/fanout-io/fanout/pkg/join"
-	"github.com/fanout-io/fanout/proto/fanout/admin/v1"
-	"github.com/fanout-io/fanout/proto/fanout/catalog/v1"
-	"github.com/fanout-io/fanout/proto/fanout/seed/v1"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	seedv1 "github.com/fanout-io/fanout/proto/fanout/seed/v1"
 )
 
 // act is a call of alice.
@@ -243,6 +243,10 @@ func (f *actors) actsOnGroups() []act {
 		// There is no other epoch to accept.
 		{method: "AcceptEpoch", at: f.gd, call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.AcceptEpoch(ctx, &adminv1.AcceptEpochRequest{})
+			return err
+		}},
+		{method: "FinishRestore", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
+			_, err := c.FinishRestore(ctx, &adminv1.FinishRestoreRequest{})
 			return err
 		}},
 		{method: "SetPlan", event: "PlanSet", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {

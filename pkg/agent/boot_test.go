@@ -146,7 +146,7 @@ func testBootCatalogRestoreFollowsAtOnce(t *testing.T) {
 	pushAndWait(hq, "app/web:1", sz)
 	hq.push("prod/web:v3", image(100, 1))
 	time.Sleep(time.Minute)
-	hq.waitForProblemIDs("policy-lost:hq", "signing-key-expires:hq", "access-open")
+	hq.waitForProblemIDs("policy-lost:hq", "signing-key-expires:hq", "access-open", "backup-missing:hq")
 	hq.requireProblem(cause.PolicyLost, view.SeverityDecision)
 	hq.setStagedPolicy()
 	hq.waitForProblemIDs("signing-key-expires:hq", "access-open")

@@ -14,8 +14,9 @@ type loop = func(ctx context.Context)
 func (a *Agent) loops() []loop {
 	loops := []loop{
 		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.loader.Run, a.watchFaults, a.space.Run,
-		a.recorder.Run, a.unlessSuspended(a.rollouts.Run, a.applyInitialAccess),
+		a.recorder.Run,
 	}
+	acting := []loop{a.rollouts.Run, a.applyInitialAccess}
 	if a.env.Clock != nil {
 		checker := &timesync.Checker{
 			Config: a.Config, Clock: a.env.Clock, Node: a.member, Router: a.router, Changed: a.clockChanged, Logger: a.Logger,
@@ -36,17 +37,21 @@ func (a *Agent) loops() []loop {
 	}
 	if a.Registry != nil {
 		loops = append(loops, a.monitor.Run, a.sweeper.Run, a.health.WatchAccount, a.projects.Run, a.projects.WatchExternalURL,
-			a.compareForBalancer, a.unlessSuspended(a.sweeper.WatchRecent, a.history.KeepMarker, a.webhooks.Run, a.auditor.ScrubForever))
+			a.compareForBalancer)
+		acting = append(acting, a.sweeper.WatchRecent, a.history.KeepMarker, a.webhooks.Run, a.auditor.ScrubForever)
 	}
 	if r := a.embedded.readiness; r != nil && !r.alone {
 		loops = append(loops, a.awaitCatchUp)
 	}
-	return loops
+	return append(loops, a.unlessSuspended(acting)...)
 }
 
-// unlessSuspended combines loops that change the registry, the records or anything outside. They must be able to run again.
-func (a *Agent) unlessSuspended(loops ...loop) loop {
-	return func(ctx context.Context) { a.member.UnlessSuspended(ctx, loops...) }
+// unlessSuspended returns loops that act outside the agent in a form that pauses while headquarters is suspended.
+func (a *Agent) unlessSuspended(loops []loop) []loop {
+	if !a.Config.Headquarters() {
+		return loops
+	}
+	return []loop{func(ctx context.Context) { a.member.UnlessSuspended(ctx, loops...) }}
 }
 
 // clockChanged reports a new judgment of the clock, and closes the connections whose certificates have ended by it.
@@ -82,8 +87,9 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 		loops = append(loops, a.keepPulls)
 	}
 	var running sync.WaitGroup
-	for _, run := range append(loops, a.unlessSuspended(acting...)) {
+	for _, run := range loops {
 		running.Go(func() { run(ctx) })
 	}
+	a.member.UnlessSuspended(ctx, acting...)
 	running.Wait()
 }

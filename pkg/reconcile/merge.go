@@ -238,7 +238,7 @@ func Merge(in Input) Verdict {
 		return mergeEqual(in)
 	}
 	if in.BaseIsNewer {
-		return verdict(Report, "newer than the backup from which headquarters was restored")
+		return verdict(Report, "the catalog here is older than the content of this site")
 	}
 	if catalog.IsPin(t) && !t.GetDeleted() {
 		return verdict(Deliver, "it is pinned")

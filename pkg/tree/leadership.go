@@ -160,7 +160,7 @@ func (l *leadership) run() {
 	wg.Go(l.forwardHealth)
 	wg.Go(l.requestChecksums)
 	if n.cfg.headquarters() {
-		wg.Go(l.finishRestores)
+		wg.Go(l.finishByItself)
 	} else {
 		wg.Go(l.attach.run)
 	}

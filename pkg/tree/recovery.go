@@ -180,7 +180,9 @@ func (n *Node) FinishRestore(ctx context.Context, actor string, order *treev1.Re
 	snap := n.Catalog()
 	state := snap.Recovery()
 	switch {
-	case state == nil || !n.cfg.headquarters() || recovery.IsReplaced(state):
+	case recovery.IsReplaced(state):
+		return nil, checkNotReplaced(snap)
+	case state == nil || !n.cfg.headquarters():
 		return nil, refused("no catalog was restored at %s; run 'fanoutctl restore FILE' on the new machine first", n.cfg.Site)
 	case state.GetPhase() == catalogv1.Recovery_PHASE_LOADING:
 		return nil, refused("the restore was interrupted; run 'fanoutctl catalog restore FILE' again")
@@ -366,19 +368,13 @@ func (l *leadership) finishWhenAnswered(ctx context.Context) error {
 	})
 }
 
-// finishRestores calls finishWhenAnswered for each restore of this term, and for one that an earlier root has begun.
-func (l *leadership) finishRestores() {
-	changed, stop := l.n.fsm.changed.Watch()
-	defer stop()
-	for l.ctx.Err() == nil {
-		if err := l.finishWhenAnswered(l.ctx); err != nil {
-			l.n.log.Warn("finishing the restore", "error", err)
-			pause(l.ctx, l.n.cfg.Timeouts.Backoff)
-			continue
+// finishByItself repeats finishWhenAnswered until it succeeds, or the term ends. The next root then continues.
+func (l *leadership) finishByItself() {
+	for {
+		err := l.finishWhenAnswered(l.ctx)
+		if err == nil || !pause(l.ctx, l.n.cfg.Timeouts.Backoff) {
+			return
 		}
-		select {
-		case <-l.ctx.Done():
-		case <-changed:
-		}
+		l.n.log.Warn("finishing the restore", "error", err)
 	}
 }

@@ -45,15 +45,9 @@ func (n *Node) RestoreCatalog(ctx context.Context, actor string,
 // The trial is over before the restore begins, so only one copy of the catalog is in memory.
 func (n *Node) RestoreRecords(ctx context.Context, actor string, saved *catalog.Snapshot,
 	records iter.Seq2[*catalogv1.Record, error]) (*catalogv1.Position, error) {
-	changed, stop := n.Watch()
-	defer stop()
 	at, err := n.restore(ctx, actor, saved, records, catalogv1.Recovery_PHASE_FINISHING)
-	for err == nil && n.Catalog().Recovery().GetPhase() == catalogv1.Recovery_PHASE_FINISHING {
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return at, nil // the root finishes without the caller
-		}
+	if l := n.leadership.Load(); l != nil {
+		l.finishByItself() // also if the caller has given up, or has not learned that the last step succeeded
 	}
 	return at, err
 }

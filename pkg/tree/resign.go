@@ -110,6 +110,9 @@ func (a *attachClient) replace(ctx context.Context, conn grpc.ClientConnInterfac
 		change := &catalogv1.ReplaceRecords{}
 		snap := n.Catalog()
 		for _, rec := range resp.GetRecords() {
+			if !belongsTo(snap, rec) {
+				continue
+			}
 			old := held[catalog.RefOf(rec)]
 			if old == nil || proto.Equal(old, rec) || rec.GetRevision() > snap.Reached().GetRevision() ||
 				n.trust.checkRecord(rec, snap) != nil {
@@ -131,6 +134,15 @@ func (a *attachClient) replace(ctx context.Context, conn grpc.ClientConnInterfac
 		bad = bad[resp.GetAnswered():]
 	}
 	return replaced, nil
+}
+
+// belongsTo reports whether a record was signed in the history of a catalog. After a restore of headquarters, a parent may
+// already have records of the next epoch. Their revisions would make older images look new here.
+func belongsTo(snap *catalog.Snapshot, rec *catalogv1.Record) bool {
+	epoch := rec.GetSignature().GetEpoch()
+	inHistory := epoch == snap.Position().GetEpoch() || ancestorOf(snap.Ancestors(), epoch) != nil
+	held, _ := snap.Get(catalog.RefOf(rec))
+	return inHistory && snap.EpochOf(held) != ""
 }
 
 // GetRecords implements the tree service.

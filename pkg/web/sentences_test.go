@@ -63,6 +63,8 @@ var parts = []string{"%s by %s: %s", "%s: %s", "%s; %s", "%s UTC", "more unpubli
 	"an operator must accept it: fanoutctl --server %s epoch accept",
 	"%s has other changes in epoch %s than this group, which is at revision %s, as after a disk was restored from a copy",
 	"stop all agents of %s, move 'raft' and 'store' out of each dataDir, and start them: they receive the catalog again",
+	// The reason of a group can't carry an ID yet, so the page quotes these in English.
+	"%s has the catalog of a headquarters that was replaced", "let it connect to the new one, or stop it",
 	"a proxy on the way probably terminates TLS"}
 
 // TestSentences: the page has a Chinese text for each sentence that agents write.

@@ -18,6 +18,9 @@ func (l *list) addSafekeeping(f Facts, g Group) {
 	if !servesOthers || len(g.Sites) == 0 || f.Now == nil {
 		return
 	}
+	if slices.ContainsFunc(l.all, isSuspension) { // it has nothing that is worth a backup
+		return
+	}
 	mayHaveBackup := func(s Site) bool {
 		return !s.Safekeeping.Reported || f.Now.Sub(s.Safekeeping.LastBackup) <= BackupAge
 	}

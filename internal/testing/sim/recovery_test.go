@@ -95,7 +95,7 @@ func (s *sim) restore(saved backup) {
 	hq := s.hq()
 	s.locked(func() { hq.rebuilt = true })
 	for _, t := range hq.sites {
-		if t.registry != nil {
+		if t.registry != nil && t == t.registryUsers()[0] {
 			t.registry.Start()
 		}
 		t.boot()
@@ -109,6 +109,10 @@ func (s *sim) restore(saved backup) {
 	resp, err := stream.CloseAndRecv()
 	s.must(err)
 	s.say("headquarters is restored: %v", resp)
+	s.until("the budgets are applied again, as the command advises", func() error {
+		_, err := ask(hq, (*process).SetBudgets, &adminv1.SetBudgetsRequest{})
+		return err
+	})
 }
 
 // A bad release is live at the backup, and is rolled back afterwards. A person accepts the new epoch wherever that is asked for.

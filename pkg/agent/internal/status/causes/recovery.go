@@ -64,7 +64,7 @@ func Replaced(successor string) *treev1.Trouble {
 	return New(cause.Replaced,
 		sentence.New("headquarters-replaced", "the headquarters at %s has replaced this one, which publishes nothing more", successor),
 		sentence.New("fix-headquarters-replaced", "push to the new one; to join it, stop this agent, move its configuration directory and "+
-			"its dataDir away, run 'fanoutctl token create' there for a new member, and then 'fanoutctl join' here"))
+			"its dataDir away, run 'fanoutctl token create' there for a new member, and then 'fanoutd join' here"))
 }
 
 // maxNamedHeld bounds the repositories that PolicyLost names.
