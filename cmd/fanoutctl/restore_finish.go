@@ -15,7 +15,7 @@ import (
 )
 
 // answerTime is how long the groups may take to find a headquarters that has just started.
-const answerTime = 45 * time.Second
+const answerTime = 30 * time.Second
 
 // finishFlags are the flags of "restore --finish".
 type finishFlags struct {

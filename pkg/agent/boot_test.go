@@ -54,12 +54,12 @@ func testBootWithoutTheDisk(t *testing.T) {
 	hq.start()
 	hq.waitReady()
 	f.pushAndWait("app/web:2")
-	hq.waitForProblemIDs("access-open")
+	hq.waitForProblemIDs("access-open", "backup-missing:hq")
 
 	gd.destroy()
 	gd.start()
 	f.pushAndWait("app/web:3")
-	hq.waitForProblemIDs("data-was-lost:hq/gd:gd-a", "access-open")
+	hq.waitForProblemIDs("data-was-lost:hq/gd:gd-a", "access-open", "backup-missing:hq")
 
 	hq.destroy()
 	hq.start()
@@ -149,7 +149,7 @@ func testBootCatalogRestoreFollowsAtOnce(t *testing.T) {
 	hq.waitForProblemIDs("policy-lost:hq", "signing-key-expires:hq", "access-open", "backup-missing:hq")
 	hq.requireProblem(cause.PolicyLost, view.SeverityDecision)
 	hq.setStagedPolicy()
-	hq.waitForProblemIDs("signing-key-expires:hq", "access-open")
+	hq.waitForProblemIDs("signing-key-expires:hq", "access-open", "backup-missing:hq")
 }
 
 func TestBoot_LeavesHarborAlone(t *testing.T) { inWorld(t, testBootLeavesHarborAlone) }

@@ -83,7 +83,7 @@ func TestRecovery_KeepsACanary(t *testing.T) { inWorld(t, testRecoveryKeepsACana
 
 func testRecoveryKeepsACanary(t *testing.T) {
 	hq, gd, sz, hn := startSignedTree(t)
-	_, stable := releaseTwice(hq)
+	restored, stable := releaseTwice(hq)
 	saved := hq.saveCatalog()
 	canary := hq.push("prod/web:v3", image(100, 1))
 	hq.promote("prod/web:v3", "live", `{name: canary, groups: [hq/gd, hq/gd/sz]}`).waitPhase("succeeded", 1)
@@ -109,6 +109,8 @@ func testRecoveryKeepsACanary(t *testing.T) {
 	hq.waitForProblem(cause.NewerThanBackup)
 	hq.requireWhy("prod/web:live", "sz", "newer than the backup", "promote prod/web@"+canary)
 
+	_, err = hq.admin.SteerRollout(t.Context(), &adminv1.SteerRolloutRequest{Id: restored.id, Verb: "rollback"})
+	must(t, checkContains(fmt.Sprint(err), "is from the backup", "promote prod/web@"+stable))
 	hq.waitServes("prod/web:live", stable)
 	hq.push("prod/web:live", image(100, 1)) // a staged push changes the record, and moves no tag
 	time.Sleep(time.Minute)
@@ -117,7 +119,7 @@ func testRecoveryKeepsACanary(t *testing.T) {
 	must(t, err)
 	sz.waitServes("prod/web:live", stable)
 	gd.waitServes("prod/web:live", canary)
-	hq.promote("prod/web:v2", "live", everyGroup).waitPhase("succeeded", 1)
+	hq.promote("prod/web@"+stable, "live", everyGroup).waitPhase("succeeded", 1)
 	gd.waitServes("prod/web:live", stable)
 }
 
@@ -132,6 +134,7 @@ func testRecoveryLateProvince(t *testing.T) {
 	hn.stop()
 	newer := pushAndWait(hq, "app/web:latest", sz, gd)
 	pushAndWait(hq, "app/web:gone", sz, gd)
+	unknown := pushAndWait(hq, "app/web:new", gd)
 	forbidImage("app/web:latest", older, gd, sz)
 	gd.stop()
 	hq.destroy()
@@ -143,6 +146,7 @@ func testRecoveryLateProvince(t *testing.T) {
 	pushAndWait(hq, "app/other:1", sz)
 	hq.waitForProblem(cause.NewerThanBackup)
 	sz.waitServes("app/web:latest", newer)
+	waitAllServe("app/web:new", unknown, hq, hn)
 	hq.unpublish("app/web:gone")
 	sz.waitGone("app/web:gone")
 	pushAndWait(hq, "app/web:latest", gd, sz, hn)
@@ -281,4 +285,23 @@ func testRecoveryTwoSuccessors(t *testing.T) {
 		t.Fatal(report, err)
 	}
 	hq.waitDeliveredEverywhere("app/web:latest", latest)
+}
+
+// A fix goes wave by wave, while a group of the second wave still keeps the image of a lost rollout.
+func TestRecovery_FixReachesAKeptTag(t *testing.T) { inWorld(t, testRecoveryFixReachesAKeptTag) }
+
+func testRecoveryFixReachesAKeptTag(t *testing.T) {
+	hq, gd, sz, hn := startSignedTree(t)
+	_, stable := releaseTwice(hq)
+	saved := hq.saveCatalog()
+	hq.push("prod/web:v3", image(100, 1))
+	hq.promote("prod/web:v3", "live", `{name: canary, groups: [hq/gd]}`).waitPhase("succeeded", 1)
+	forbidImage("prod/web:live", stable, gd)
+	hq.destroy()
+	hq.startEmpty()
+	hq.restoreCatalog(saved)
+	hq.waitForProblem(cause.NewerThanBackup)
+	fix := hq.push("prod/web:v4", image(100, 1))
+	hq.promote("prod/web:v4", "live", `{name: first, groups: [hq/hn], soak: 20s}`, everyGroup).waitPhase("succeeded", 2)
+	waitAllServe("prod/web:live", fix, gd, sz, hn)
 }

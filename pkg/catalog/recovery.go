@@ -75,8 +75,11 @@ func (s *state) checkPolicyKnown(repository string) *Refusal {
 
 // takeBack replaces a restored record by a later one that the groups have returned.
 func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
-	if !m.founded || !recovery.IsPending(m.recovery) {
-		return nil, refuse(ErrStale, "no restore is being finished")
+	if !m.founded || m.recovery == nil || recovery.IsReplaced(m.recovery) {
+		return nil, refuse(ErrStale, "this is no restored headquarters")
+	}
+	if held, known := m.get(RefOf(t.GetRecord())); known && !recovery.IsPending(m.recovery) {
+		return nil, refuse(ErrConflict, "%s has a record, and the restore is finished", RefOf(held))
 	}
 	if t.GetRecord() == nil || t.GetDecided() == nil {
 		return nil, refuse(ErrInvalid, "a record to take back is incomplete")

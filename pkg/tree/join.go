@@ -348,6 +348,9 @@ func (n *Node) calledByOtherGroup(ctx context.Context) string {
 		return ""
 	}
 	site := slices.Min(slices.Collect(maps.Keys(answers)))
+	if n.Catalog().Recovery() != nil && n.cfg.headquarters() {
+		return formerMemberRuns(site)
+	}
 	return fmt.Sprintf("this agent has founded a second group %s, although it is a member of that of %s: add that member "+
 		"to raft.members, stop this agent, move 'raft' and 'store' out of its dataDir, and start it again",
 		n.cfg.Group, site)

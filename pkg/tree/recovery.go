@@ -130,10 +130,7 @@ func (a *answers) plan(
 	for _, t := range slices.Backward(taken[max(0, len(taken)-maxReportedRefs):]) {
 		report.Taken = append(report.Taken, describeTaken(t.GetRecord()))
 	}
-	var changes []*catalogv1.Change
-	for _, t := range taken {
-		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_TakeBack{TakeBack: t}})
-	}
+	changes := changesFor(taken)
 	freeze := a.commonFreeze()
 	if freeze.GetGroup() == headquarters && freeze.GetUntil().AsTime().After(snap.Freeze().GetUntil().AsTime()) {
 		report.Settings = append(report.Settings, "the freeze of "+headquarters)
@@ -221,16 +218,8 @@ func (l *leadership) finishRestore(
 	if err := checkFinish(report, order); err != nil {
 		return nil, err
 	}
-	for batch := range slices.Chunk(changes, takeBackBatch) {
-		results, err := l.propose(ctx, actor, batch)
-		if err != nil {
-			return nil, err
-		}
-		for _, r := range results {
-			if r.Err != nil { // the sites keep their tags, and report them
-				l.n.log.Warn("a change since the backup is not taken back", "error", r.Err)
-			}
-		}
+	if err := l.takeBack(ctx, actor, changes); err != nil {
+		return nil, err
 	}
 	if err := l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
 		r.Phase, r.FormerAddresses = catalogv1.Recovery_PHASE_UNSPECIFIED, nil
@@ -245,6 +234,29 @@ func (l *leadership) finishRestore(
 	return report, nil
 }
 
+func changesFor(taken []*catalogv1.TakeBack) (changes []*catalogv1.Change) {
+	for _, t := range taken {
+		changes = append(changes, &catalogv1.Change{Kind: &catalogv1.Change_TakeBack{TakeBack: t}})
+	}
+	return changes
+}
+
+// takeBack commits changes that the backup lacked. A refusal is no error, since the sites then keep their tags.
+func (l *leadership) takeBack(ctx context.Context, actor string, changes []*catalogv1.Change) error {
+	for batch := range slices.Chunk(changes, takeBackBatch) {
+		results, err := l.propose(ctx, actor, batch)
+		if err != nil {
+			return err
+		}
+		for _, r := range results {
+			if r.Err != nil {
+				l.n.log.Warn("a change since the backup is not taken back", "error", r.Err)
+			}
+		}
+	}
+	return nil
+}
+
 // checkFinish returns why a restore can't be finished by an order.
 func checkFinish(report *treev1.RecoveryReport, order *treev1.RecoveryOrder) error {
 	if report.GetFormer() != "" {
@@ -257,7 +269,8 @@ func checkFinish(report *treev1.RecoveryReport, order *treev1.RecoveryOrder) err
 		}
 	}
 	if len(report.GetMissing()) > 0 && !order.GetSkipOffline() {
-		return refused("there is no answer yet from %s; wait, or add --skip-offline", phrase.List(report.GetMissing(), maxNamedLosses))
+		return refused("there is no answer yet from %s; wait, upgrade older agents there, or add --skip-offline",
+			phrase.List(report.GetMissing(), maxNamedLosses))
 	}
 	return nil
 }

@@ -64,8 +64,7 @@ func (r *reminder) takeSettings(ctx context.Context) error {
 	if !n.cfg.headquarters() || ancestorOf(snap.Ancestors(), reported.GetEpoch()) == nil && !isReplaced {
 		return nil
 	}
-	keys, _ := n.trust.known()
-	if keys.VerifyAccess(reported, n.cfg.Env.Now()) != nil {
+	if r.keys.VerifyAccess(reported, n.cfg.Env.Now()) != nil {
 		// A hash needs no signature, since it counts only if headquarters has its checksum.
 		reported = &catalogv1.Access{Epoch: snap.Ancestors()[0].GetPosition().GetEpoch(), PullHashes: reported.GetPullHashes()}
 	}
@@ -129,8 +128,7 @@ func (r *reminder) takeRevocations(ctx context.Context) error {
 		return err
 	}
 	defer r.l.reminded.Unlock()
-	keys, _ := n.trust.known()
-	own, invalid := n.Catalog().Access(), keys.VerifyAccess(reported, n.cfg.Env.Now())
+	own, invalid := n.Catalog().Access(), r.keys.VerifyAccess(reported, n.cfg.Env.Now())
 	for _, revocation := range lostRevocations(reported, own) {
 		if invalid != nil {
 			r.skip("revocations", invalid)

@@ -21,6 +21,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/tree/internal/lost"
 	"github.com/fanout-io/fanout/pkg/tree/internal/message"
+	"github.com/fanout-io/fanout/pkg/trust"
 )
 
 // A restored headquarters lacks the changes since its backup. Its children still have them, with its
@@ -57,7 +58,7 @@ func (a *attachClient) remind(h *liveStream, conn grpc.ClientConnInterface, w *t
 	defer h.touch()
 	changed := false
 	for _, req := range n.reminders(w) {
-		req.Group, req.Site = n.cfg.Group, n.cfg.Site
+		req.Group, req.Site, req.Keys = n.cfg.Group, n.cfg.Site, n.trust.current().GetDocument()
 		ctx, cancel := context.WithTimeout(h.ctx, n.cfg.Timeouts.Silence)
 		resp, err := treev1.NewTreeServiceClient(conn).Remind(ctx, req)
 		cancel()
@@ -118,8 +119,8 @@ func (n *Node) reminders(w *treev1.Welcome) (parts []*treev1.RemindRequest) {
 	return append(parts, &treev1.RemindRequest{Answer: answer})
 }
 
-// lostRecords returns the records after a saved revision that a parent can use. A recovering one gets all of them. Later
-// it needs only those that prove a purge, and one of each repository that may have had a policy.
+// lostRecords returns the records after a saved revision that a parent can use. A restored headquarters gets all of
+// them, until the group has accepted it. Any other parent needs only those that prove a purge.
 func lostRecords(snap *catalog.Snapshot, saved uint64, w *treev1.Welcome) []*catalogv1.Record {
 	var records []*catalogv1.Record
 	hasPurge := map[string]bool{}
@@ -135,14 +136,11 @@ func lostRecords(snap *catalog.Snapshot, saved uint64, w *treev1.Welcome) []*cat
 	slices.SortStableFunc(records, func(x, y *catalogv1.Record) int {
 		return strings.Compare(catalog.PinnedDigest(y.GetTag()), catalog.PinnedDigest(x.GetTag()))
 	})
-	suggested := map[string]bool{}
+	wantsAll := w.GetRecovering() || w.GetTrust() != nil && snap.Accepted() != w.GetPosition().GetEpoch()
 	for rec := range snap.Since(saved) {
-		repo := rec.GetRepository()
-		mayHidePurge := hasPurge[repo] && (rec.GetDeleted() || len(rec.GetHistory()) > 0)
-		suggestsPolicy := lost.SuggestsPolicy(rec) && !suggested[repo] && w.GetTrust() != nil
-		if !catalog.IsPurge(rec) && (w.GetRecovering() || mayHidePurge || suggestsPolicy) {
+		mayHidePurge := hasPurge[rec.GetRepository()] && (rec.GetDeleted() || len(rec.GetHistory()) > 0)
+		if !catalog.IsPurge(rec) && (wantsAll || mayHidePurge) {
 			records = append(records, rec)
-			suggested[repo] = suggested[repo] || suggestsPolicy
 		}
 	}
 	if ancestors := w.GetAncestors(); w.GetRecovering() && ancestors[len(ancestors)-1].GetAdopted() {
@@ -182,8 +180,8 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 		}
 		return &treev1.RemindResponse{}, nil
 	}
-	r := &reminder{l: l, req: req, resp: &treev1.RemindResponse{}}
 	n.trust.renew(n.Catalog())
+	r := &reminder{l: l, req: req, resp: &treev1.RemindResponse{}, keys: n.trust.newerKeys(req.GetKeys())}
 	if err := r.takeSettings(ctx); err != nil {
 		return nil, toStatus(err)
 	}
@@ -199,6 +197,8 @@ func (s *service) Remind(ctx context.Context, req *treev1.RemindRequest) (*treev
 	}
 	if snap := n.Catalog(); recovery.IsPending(snap.Recovery()) {
 		l.answersFor(snap).collect(snap, req, verified)
+	} else if err := r.takeNewRefs(ctx, verified); err != nil {
+		return nil, toStatus(err)
 	}
 	if n.cfg.headquarters() { // another parent may still have the table of the old epoch
 		r.resp.AccessVersion = n.Catalog().Access().GetVersion()
@@ -211,19 +211,19 @@ type reminder struct {
 	l    *leadership
 	req  *treev1.RemindRequest
 	resp *treev1.RemindResponse
+	keys *trust.Document // that verify the request
 }
 
 // verifiedRecords returns the records of the request that headquarters has signed for the child and the groups below it.
 func (r *reminder) verifiedRecords() (verified []*catalogv1.Record) {
 	n, child := r.l.n, r.req.GetGroup()
-	keys, _ := n.trust.known()
 	var invalid error
 	for _, rec := range r.req.GetRecords() {
-		err := keys.VerifyRecord(rec, child, n.cfg.Env.Now())
+		err := r.keys.VerifyRecord(rec, child, n.cfg.Env.Now())
 		if err == nil && lost.HasRollouts(rec) {
 			for g := range n.Catalog().Groups() {
 				if grouppath.Below(g.GetPath(), child) {
-					err = cmp.Or(err, keys.VerifyRecord(rec, g.GetPath(), n.cfg.Env.Now()))
+					err = cmp.Or(err, r.keys.VerifyRecord(rec, g.GetPath(), n.cfg.Env.Now()))
 				}
 			}
 		}
@@ -237,6 +237,22 @@ func (r *reminder) verifiedRecords() (verified []*catalogv1.Record) {
 		r.skip("records and purges", invalid)
 	}
 	return verified
+}
+
+// takeNewRefs takes back the refs of a late child that headquarters does not have at all. That can replace nothing.
+func (r *reminder) takeNewRefs(ctx context.Context, verified []*catalogv1.Record) error {
+	n := r.l.n
+	snap, unknown := n.Catalog(), lost.Records{}
+	for _, rec := range verified {
+		if _, known := snap.Get(catalog.RefOf(rec)); !known {
+			unknown.Add(recovery.HistoryOf(snap), r.req.GetGroup(), rec)
+		}
+	}
+	if len(unknown) == 0 || successionOf(snap) == 0 {
+		return nil
+	}
+	taken, _ := unknown.Decide(snap, n.cfg.Group, n.expectedGroups(snap))
+	return r.l.takeBack(ctx, actor, changesFor(taken))
 }
 
 // holdRepositories lets the pushes wait that a lost policy might have staged.

@@ -36,17 +36,28 @@ func (n *Node) followsSuccessors(snap *catalog.Snapshot) *bool {
 
 // open verifies a signed revision by the newest list of keys, which may be this member's own. It stores nothing.
 func (s *trustState) open(t *treev1.Trust) (*trust.Newest, error) {
-	if len(s.cfg.Trust.Roots) == 0 || len(t.GetDocument()) == 0 {
+	keys := s.newerKeys(t.GetDocument())
+	if len(s.cfg.Trust.Roots) == 0 || len(t.GetDocument()) == 0 || keys == nil {
 		return nil, trust.ErrUnsigned
 	}
-	keys, err := trust.OpenDocument(s.cfg.Trust.Roots, t.GetDocument())
+	newest, err := keys.OpenNewest(t.GetNewest(), s.cfg.Env.Now())
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("by version %d of the keys: %w", keys.Version, err)
 	}
-	if own, _ := s.known(); own != nil && own.Version >= keys.Version {
-		keys = own
+	return newest, nil
+}
+
+// newerKeys returns a list of keys if a root key has signed it and it is newer than this member's own, or else that one.
+func (s *trustState) newerKeys(signed []byte) *trust.Document {
+	own, _ := s.known()
+	if len(s.cfg.Trust.Roots) == 0 {
+		return own
 	}
-	return keys.OpenNewest(t.GetNewest(), s.cfg.Env.Now())
+	other, err := trust.OpenDocument(s.cfg.Trust.Roots, signed)
+	if err != nil || own != nil && own.Version >= other.Version {
+		return own
+	}
+	return other
 }
 
 // isOtherHeadquarters reports whether a welcome comes from a headquarters whose epoch this group neither has nor has accepted.
@@ -73,7 +84,7 @@ func unprovenSuccessor(err error) string {
 	return fmt.Sprintf("the restored headquarters has no valid signature (%v)", err)
 }
 
-const fixUnprovenSuccessor = "give it the current signing key, or a new one from 'fanoutctl trust rotate'"
+const fixUnprovenSuccessor = "give it the current signing key, or repeat 'fanoutctl trust rotate' until its version is higher"
 
 // checkOwnHeadquarters returns an error if the headquarters that this group follows still answers. The next stream then
 // goes there.
@@ -222,6 +233,12 @@ func (l *leadership) noteSuccessor(ctx context.Context, req *treev1.RemindReques
 	return l.changeRecovery(ctx, actor, func(r *catalogv1.Recovery) {
 		r.Phase, r.Successor = catalogv1.Recovery_PHASE_REPLACED, req.GetSuccessorAddress()
 	})
+}
+
+// formerMemberRuns is the problem of a restored headquarters whose old members have elected a leader again.
+func formerMemberRuns(site string) string {
+	return fmt.Sprintf("%s belongs to the headquarters from before the restore, and runs again: stop all old members, and let "+
+		"them join this one as new members", site)
 }
 
 // MoveBack gives up this group's tags and settings that are newer than those of an epoch. It is for the epoch that the

@@ -202,7 +202,7 @@ func (d Status) item(alike []Problem) statusItem {
 // shownWithFix are the causes whose fix the status includes.
 var shownWithFix = []string{
 	cause.VisibilityDiffers, cause.TagsLost, cause.RootKeyOnline,
-	cause.DataLost, cause.FoundEmpty, cause.RestoreUnfinished, cause.Replaced, cause.PolicyLost,
+	cause.DataLost, cause.FoundEmpty, cause.RestoreUnfinished, cause.Replaced, cause.PolicyLost, cause.NewerThanBackup,
 }
 
 // command returns a command for the groups that the status describes.

@@ -485,7 +485,7 @@ export const translations = {
   "fix-settings-newer-than-backup": ["在总部应用当前的文件，并重做其他变更；若要放弃所有较新的设置和标签，请在 {0} 运行：fanoutctl epoch accept --move-back"],
   "projects-withheld": ["这些项目在 Harbor 中是公开的，但在恢复之前不是，因此各分组仍要求登录：{0}"],
   "fix-projects-withheld": ["在 Harbor 中将它们设为私有；若要公开某个项目，请等此问题不再列出它后再设为公开"],
-  "fix-newer-than-backup": ["在总部推送或上线正确的镜像；若要采用此处的镜像，请运行：fanoutctl promote {0}@{1} --as {2}"],
+  "fix-newer-than-backup": ["在总部推送或上线正确的镜像；若要采用此处的镜像，请在总部缺少它时先复制到总部，再运行：fanoutctl promote {0}@{1} --as {2}"],
   "fix-deleted-since-backup": ["在总部推送或上线正确的镜像，或运行：fanoutctl unpublish {0}"],
   "fix-leftover-purged": ["让该组重新接收此仓库，直到清除完成"],
   "fix-leftover-unkept": ["该组未冻结且替代它的镜像到达后，站点会删除此标签"],

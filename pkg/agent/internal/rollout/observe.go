@@ -415,6 +415,8 @@ func (o *observer) site(
 			ref, shownIn(p))
 	case v.State.Is(states.Held, states.Unpublished):
 		return catalog.ObservedStaged, p.GetReason()
+	case v.State == states.Drifted && g.GetAttempts() == 0 && causes.Exact(p.GetTrouble()) == cause.NewerThanBackup:
+		return catalog.ObservedStaged, p.GetReason() // its wave will move the tag
 	case v.State == states.Drifted:
 		return catalog.ObservedFailed, fmt.Sprintf("%s was changed there, and that is not reverted: %s", ref,
 			p.GetReason())

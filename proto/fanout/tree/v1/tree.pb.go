@@ -449,8 +449,10 @@ type RemindRequest struct {
 	Successor *Trust `protobuf:"bytes,11,opt,name=successor,proto3" json:"successor,omitempty"`
 	// successor_address is where the child reaches that one.
 	SuccessorAddress string `protobuf:"bytes,12,opt,name=successor_address,json=successorAddress,proto3" json:"successor_address,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// keys is the signed list of signing keys that the child knows. It may be newer than the backup.
+	Keys          []byte `protobuf:"bytes,13,opt,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RemindRequest) Reset() {
@@ -530,6 +532,13 @@ func (x *RemindRequest) GetSuccessorAddress() string {
 		return x.SuccessorAddress
 	}
 	return ""
+}
+
+func (x *RemindRequest) GetKeys() []byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
 }
 
 // RemindResponse says what the parent has now.
@@ -6421,7 +6430,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\banswered\x18\x02 \x01(\rR\banswered\";\n" +
 	"\x05Trust\x12\x1a\n" +
 	"\bdocument\x18\x01 \x01(\fR\bdocument\x12\x16\n" +
-	"\x06newest\x18\x02 \x01(\fR\x06newest\"\xbb\x02\n" +
+	"\x06newest\x18\x02 \x01(\fR\x06newest\"\xcf\x02\n" +
 	"\rRemindRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x121\n" +
@@ -6430,7 +6439,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x06answer\x18\n" +
 	" \x01(\v2\x1e.fanout.tree.v1.RecoveryAnswerR\x06answer\x123\n" +
 	"\tsuccessor\x18\v \x01(\v2\x15.fanout.tree.v1.TrustR\tsuccessor\x12+\n" +
-	"\x11successor_address\x18\f \x01(\tR\x10successorAddress\"i\n" +
+	"\x11successor_address\x18\f \x01(\tR\x10successorAddress\x12\x12\n" +
+	"\x04keys\x18\r \x01(\fR\x04keys\"i\n" +
 	"\x0eRemindResponse\x12\x18\n" +
 	"\achanged\x18\x01 \x01(\bR\achanged\x12%\n" +
 	"\x0eaccess_version\x18\x02 \x01(\x04R\raccessVersion\x12\x16\n" +

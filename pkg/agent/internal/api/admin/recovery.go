@@ -4,13 +4,19 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/recovery"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // FinishRestore implements adminv1.AdminServiceServer.
@@ -87,4 +93,38 @@ func (s *CatalogHandlers) acceptEpoch(ctx context.Context, actor, epoch string) 
 		fmt.Sprintf("%s accepted epoch %s in place of epoch %s, which was held up to revision %d", actor, epoch,
 			held.GetEpoch(), held.GetRevision()))
 	return &adminv1.AcceptEpochResponse{Epoch: epoch, Held: held.GetEpoch(), HeldRevision: held.GetRevision(), Loses: loses}, nil
+}
+
+// checkNoLostRelease refuses to roll back a rollout of the backup if a later release has followed it, whose rollout the
+// restore has lost. The person means that release.
+func (s *RolloutHandlers) checkNoLostRelease(r *catalogv1.Rollout) error {
+	snap := s.Node.Catalog()
+	history := recovery.HistoryOf(snap)
+	for _, it := range r.GetItems() {
+		ref, digest := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}, it.GetTarget().GetDigest()
+		rec, _ := snap.Get(ref)
+		base := catalog.TagDigest(rec)
+		wasTakenBack := r.GetSettled() && base != "" && base != digest && history.IsRestored(rec, base)
+		if wasTakenBack || history.IsRestored(rec, digest) && s.keepsOtherImage(rec) {
+			return status.Errorf(codes.FailedPrecondition, "rollout %s is from the backup of headquarters, and %s has changed "+
+				"since; promote the image that you want, such as this rollout's: fanoutctl promote %s@%s --as %s",
+				r.GetId(), ref, ref.Repository, digest, ref.Tag)
+		}
+	}
+	return nil
+}
+
+// keepsOtherImage reports whether a site keeps an image by a tag that is newer than the backup, and that the record lacks.
+func (s *RolloutHandlers) keepsOtherImage(rec *catalogv1.Record) bool {
+	ref := catalog.RefOf(rec)
+	health := s.Node.Health(ref)
+	for _, h := range health.Sites {
+		p := health.Pending(h.GetSite(), ref)
+		isKept := func(image catalog.Target) bool { return image.Descriptor.GetDigest() == p.GetDigest() }
+		isNewer := causes.Exact(p.GetTrouble()) == cause.NewerThanBackup && p.GetDigest() != ""
+		if isNewer && !slices.ContainsFunc(catalog.Content(rec), isKept) {
+			return true
+		}
+	}
+	return false
 }

@@ -136,6 +136,11 @@ func (s *RolloutHandlers) steerRollout(
 			return nil, err
 		}
 	}
+	if req.GetVerb() == catalog.SteerRollback && catalog.UndoneOf(r) == nil {
+		if err := s.checkNoLostRelease(r); err != nil {
+			return nil, err
+		}
+	}
 	verb, err := s.verbAfterLostApproval(ctx, r, req.GetVerb())
 	if err != nil {
 		return nil, err

@@ -16,7 +16,7 @@ import (
 // is empty if the tag was deleted.
 func NewerThanBackup(ref catalog.Ref, digest string) *treev1.Trouble {
 	fix := sentence.New("fix-newer-than-backup", "push or promote the right image at headquarters; for the one that is "+
-		"here, run: fanoutctl promote %s@%s --as %s", ref.Repository, digest, ref.Tag)
+		"here, copy it to headquarters if it is missing there, and run: fanoutctl promote %s@%s --as %s", ref.Repository, digest, ref.Tag)
 	if digest == "" {
 		fix = sentence.New("fix-deleted-since-backup", "push or promote the right image at headquarters, or run: "+
 			"fanoutctl unpublish %s", ref)

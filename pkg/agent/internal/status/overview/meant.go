@@ -41,6 +41,8 @@ type meaning struct {
 	snap *catalog.Snapshot
 	view func() tree.HealthView // most requests need none
 	use  use
+	// as is the tag that a promotion moves, if it names one.
+	as string
 }
 
 // Understand replaces what a person may have pasted into a request by names of the catalog: refs with the host of a
@@ -53,12 +55,12 @@ func (o *Overview) Understand(req any) error {
 	}
 	n := meaning{o: o, snap: o.Node.Catalog(), use: changes,
 		view: sync.OnceValue(func() tree.HealthView { return o.Node.Health() })}
-	switch req.(type) {
+	switch r := req.(type) {
 	case *adminv1.WhereRequest, *adminv1.WhyRequest, *adminv1.ImagesRequest, *adminv1.DescribeRequest,
 		*adminv1.EventsRequest, *adminv1.CallsRequest:
 		n.use = reads
 	case *adminv1.StartRolloutRequest:
-		n.use = promotes
+		n.use, n.as = promotes, r.GetAs()
 	case *adminv1.PublishRequest:
 		n.use = enters
 	}
@@ -305,6 +307,9 @@ func (n meaning) withDigest(repository, tag, digest string) (string, string, err
 	}
 	if len(pins) > 0 && (n.use != promotes || len(found) == 0) {
 		found = pins
+	}
+	if len(found) > 1 && repository != "" && n.as != "" { // each of them leads to the same promotion
+		found = slices.DeleteFunc(found, func(ref string) bool { return ref == repository+":"+n.as })[:1]
 	}
 	switch len(found) {
 	case 0:

@@ -120,6 +120,10 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 		Carrier:     g.GetCarrier(), Labels: g.GetLabels(), DetachedSince: g.GetDetachedSince(),
 		Answers: !g.GetLost() && g.GetRoot() != "",
 	}
+	isTooOldToFollow := g.FollowsSuccessors == nil && out.GetAnswers() && o.Node.Catalog().Recovery() != nil && o.Node.OtherHistory(g)
+	if isTooOldToFollow { // its own reason advises the command that moves its tags back
+		out.Reason = "foreign epoch: its agents are too old to keep newer tags; upgrade them"
+	}
 	if head > out.GetRevision() && g.GetPosition() != nil {
 		out.Lag = head - out.GetRevision()
 		out.LagSeconds = o.recordLag(g.GetGroup(), out.GetRevision()).Seconds()
