@@ -16,7 +16,7 @@ import (
 type fabric struct {
 	asOf    *time.Time
 	groups  []view.Group
-	members []member            // of all groups
+	members []member                 // of all groups
 	below   map[string]bool          // the sites below headquarters
 	names   map[string][]rename.Rule // registry.names by site
 }
