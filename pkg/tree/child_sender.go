@@ -365,7 +365,9 @@ func (s *childSender) resync(v catalog.View) error {
 		Records: part.Records, Position: part.Position, Resync: id, End: part.End, Pruned: v.Pruned(), Since: &part.Since,
 		Difference: part.Difference, Partial: v.IsPartial(),
 	}
-	if part.Newest || part.Difference || r.Partial {
+	// A child that takes the catalog of a restored headquarters gets all records as new ones, but has their manifests.
+	replacesCatalog := s.accepted != "" && s.accepted == s.epoch
+	if !replacesCatalog && (part.Newest || part.Difference || r.Partial) {
 		r.Manifests = s.manifests(part.Records)
 	}
 	err := s.send(r)

@@ -67,6 +67,9 @@ func (s *sim) loseHeadquarters(r *rand.Rand, saved backup) {
 func (s *sim) destroyHeadquarters() {
 	hq := s.hq()
 	s.locked(func() {
+		for _, g := range s.groups { // all records come down again, and so do the requests for the images, but no blob
+			g.traffic.allowed += overheadPerImage * int64(len(s.images))
+		}
 		for _, f := range s.refs {
 			f.changing = true // it gets another revision
 			f.changes++
