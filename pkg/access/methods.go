@@ -103,6 +103,9 @@ var Methods = map[string]Method{
 	adminService + "RegistryAuthority": {Agents: Members | Above, Verb: View},
 	adminService + "ProbeRegistry":     {Agents: Members},
 
+	adminService + "ReportCluster": {Agents: Members, Verb: Operate},
+	adminService + "Running":       {Agents: Above},
+
 	adminService + "Publish":          {Agents: Members, Verb: Publish},
 	adminService + "Unpublish":        {Agents: Members, Verb: Publish},
 	adminService + "Purge":            {Agents: Members, Verb: Publish},

@@ -49,6 +49,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/rollout"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/boot"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/clusters"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
@@ -172,6 +173,7 @@ type Agent struct {
 	countCollection  func(*telemetry.Events, registry.Collection, error)
 	purger           *purge.Purger
 	leftovers        *leftovers.Tracker
+	clusters         *clusters.Reports
 	pins             *pins.Pinner
 	projects         *projects.Watcher
 	harborGuard      *projects.Guard

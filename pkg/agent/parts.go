@@ -23,6 +23,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/leftovers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/purge"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/boot"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/clusters"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/projects"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
@@ -128,6 +129,9 @@ func (a *Agent) buildHistory() (err error) {
 		Suspended:   a.member.Suspended,
 		NoteMissing: a.explainer.NoteMissing, Lost: a.registryMayHaveChanged, Report: a.report, Events: a.Events, Logger: a.Logger,
 	})
+	a.clusters = &clusters.Reports{
+		Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Router: a.router, Store: a.Store, Names: a.Names,
+	}
 	a.overview = overview.New(overview.Deps{
 		Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,
 		History: a.history, Store: a.Store, Router: a.router, Explainer: a.explainer,

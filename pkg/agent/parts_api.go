@@ -97,6 +97,7 @@ func (a *Agent) buildAdminServers(authority *issuer.Issuer) {
 		}
 		sites := &admin.SiteHandlers{
 			Base: base, AgentVersion: a.Version, Auditor: a.auditor, Checks: a.doctor, Expiry: a.expiry, Sharing: a.sharing,
+			Clusters: a.clusters,
 		}
 		return &admin.Server{
 			AccessHandlers: &admin.AccessHandlers{

@@ -171,6 +171,7 @@ type state struct {
 	undone   []*catalogv1.UndoneImage     // of rollouts that are not in rollouts; replaced, never modified
 
 	episodes sorted.Set[*catalogv1.Episode] // by number
+	clusters []*catalogv1.Cluster           // by name; replaced, never modified
 
 	recovery *catalogv1.Recovery // nil: this group stores nothing about a restore; replaced, never modified
 
@@ -315,6 +316,8 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 		err = m.noteFreezes(k.NoteFreezes)
 	case *catalogv1.Change_NoteEpisodes:
 		err = m.noteEpisodes(k.NoteEpisodes)
+	case *catalogv1.Change_NoteCluster:
+		err = m.noteCluster(k.NoteCluster)
 	case *catalogv1.Change_AddFreezeException:
 		err = m.addFreezeException(k.AddFreezeException, actor)
 	case *catalogv1.Change_SetFreezesAbove:

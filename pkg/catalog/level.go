@@ -37,6 +37,7 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //     A catalog remembers the freezes below it, and what frozen tags show: see freeze_memory.go.
 //     A group stores the history of its problems: see episodes.go. Headquarters stores pull accounts: see pull.go.
 //   - 10: a restored headquarters takes back what its groups know, and dates older images: see recovery.go and decisions.go.
+//     A group stores its clusters: see clusters.go. Waves await health, and a soak needs contact: see rollout_running.go.
 //
 // Raise the constant when a level has been released and another rule must change.
 const FeatureLevel = 10
@@ -67,7 +68,7 @@ func (s *Snapshot) Level() uint32 { return s.groupLevel }
 func (s *Snapshot) Portable() *Snapshot {
 	portable := *s
 	portable.groupLevel = 0
-	portable.episodes = newEpisodes()
+	portable.episodes, portable.clusters = newEpisodes(), nil
 	portable.freezesBelow, portable.frozenTags = nil, newFrozenTags() // the groups report their freezes again
 	return &portable
 }

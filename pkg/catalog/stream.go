@@ -110,6 +110,9 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 	for _, t := range s.frozenTags.Items() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_FrozenTag{FrozenTag: t}})
 	}
+	for _, c := range s.clusters {
+		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Cluster{Cluster: c}})
+	}
 	for _, e := range s.Episodes() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Episode{Episode: e}})
 	}
@@ -307,6 +310,8 @@ func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
 		}
 	case *catalogv1.SnapshotItem_Episode:
 		m.episodes.Set(k.Episode)
+	case *catalogv1.SnapshotItem_Cluster:
+		m.clusters = append(m.clusters, k.Cluster)
 	case *catalogv1.SnapshotItem_ResyncSeen:
 		for _, s := range k.ResyncSeen.Refs {
 			ref, err := ParseRef(s)

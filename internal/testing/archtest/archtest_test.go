@@ -49,7 +49,7 @@ var rank = map[string]int{
 var agentLayers = []string{
 	"replicate/queue site/naming site/desired site/member api/calls api/peers status/faults status/bugreport",
 	"status/causes api/guard api/route setup",
-	"site/refs site/datadir site/timesync telemetry",
+	"site/refs site/clusters site/datadir site/timesync telemetry",
 	"site/boot site/local site/space link/budgets api/issuer",
 	"status site/sharing site/projects site/pulls replicate/history replicate/source",
 	"retention/holds retention/leftovers",
@@ -103,7 +103,7 @@ var public = []string{"pkg", "internal/registry"}
 // pure packages get all inputs as arguments.
 var pure = []string{"pkg/catalog", "pkg/trust", "pkg/reconcile", "pkg/plan", "pkg/access", "internal/rules/condition",
 	"internal/rules/keep", "internal/rules/recovery", "internal/rules/notice", "internal/names/grouppath", "internal/files/textfile",
-	"internal/names/revocation",
+	"internal/names/revocation", "internal/rules/running",
 	"internal/names/pattern", "internal/text/duration", "internal/text/phrase", "internal/names/tagfilter", "internal/names/tagorder", "internal/sorted"}
 
 // impure lists imports that a pure package may not use.

@@ -87,6 +87,8 @@ const (
 	AdminService_Receipts_FullMethodName          = "/fanout.admin.v1.AdminService/Receipts"
 	AdminService_Unused_FullMethodName            = "/fanout.admin.v1.AdminService/Unused"
 	AdminService_ProbeRegistry_FullMethodName     = "/fanout.admin.v1.AdminService/ProbeRegistry"
+	AdminService_ReportCluster_FullMethodName     = "/fanout.admin.v1.AdminService/ReportCluster"
+	AdminService_Running_FullMethodName           = "/fanout.admin.v1.AdminService/Running"
 )
 
 // AdminServiceClient is the client API for AdminService service.
@@ -286,6 +288,10 @@ type AdminServiceClient interface {
 	Unused(ctx context.Context, in *UnusedRequest, opts ...grpc.CallOption) (*UnusedResponse, error)
 	// ProbeRegistry finds out whether two members of a group use the same registry. Only members call it.
 	ProbeRegistry(ctx context.Context, in *ProbeRegistryRequest, opts ...grpc.CallOption) (*ProbeRegistryResponse, error)
+	// ReportCluster tells the agent's group what runs at one of its clusters. It replaces the cluster's last report.
+	ReportCluster(ctx context.Context, in *ReportClusterRequest, opts ...grpc.CallOption) (*ReportClusterResponse, error)
+	// Running asks a group how some images run at its clusters. Only agents call it.
+	Running(ctx context.Context, in *RunningRequest, opts ...grpc.CallOption) (*RunningResponse, error)
 }
 
 type adminServiceClient struct {
@@ -1067,6 +1073,26 @@ func (c *adminServiceClient) ProbeRegistry(ctx context.Context, in *ProbeRegistr
 	return out, nil
 }
 
+func (c *adminServiceClient) ReportCluster(ctx context.Context, in *ReportClusterRequest, opts ...grpc.CallOption) (*ReportClusterResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportClusterResponse)
+	err := c.cc.Invoke(ctx, AdminService_ReportCluster_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) Running(ctx context.Context, in *RunningRequest, opts ...grpc.CallOption) (*RunningResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RunningResponse)
+	err := c.cc.Invoke(ctx, AdminService_Running_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AdminServiceServer is the server API for AdminService service.
 // All implementations must embed UnimplementedAdminServiceServer
 // for forward compatibility.
@@ -1264,6 +1290,10 @@ type AdminServiceServer interface {
 	Unused(context.Context, *UnusedRequest) (*UnusedResponse, error)
 	// ProbeRegistry finds out whether two members of a group use the same registry. Only members call it.
 	ProbeRegistry(context.Context, *ProbeRegistryRequest) (*ProbeRegistryResponse, error)
+	// ReportCluster tells the agent's group what runs at one of its clusters. It replaces the cluster's last report.
+	ReportCluster(context.Context, *ReportClusterRequest) (*ReportClusterResponse, error)
+	// Running asks a group how some images run at its clusters. Only agents call it.
+	Running(context.Context, *RunningRequest) (*RunningResponse, error)
 	mustEmbedUnimplementedAdminServiceServer()
 }
 
@@ -1471,6 +1501,12 @@ func (UnimplementedAdminServiceServer) Unused(context.Context, *UnusedRequest) (
 }
 func (UnimplementedAdminServiceServer) ProbeRegistry(context.Context, *ProbeRegistryRequest) (*ProbeRegistryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ProbeRegistry not implemented")
+}
+func (UnimplementedAdminServiceServer) ReportCluster(context.Context, *ReportClusterRequest) (*ReportClusterResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportCluster not implemented")
+}
+func (UnimplementedAdminServiceServer) Running(context.Context, *RunningRequest) (*RunningResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Running not implemented")
 }
 func (UnimplementedAdminServiceServer) mustEmbedUnimplementedAdminServiceServer() {}
 func (UnimplementedAdminServiceServer) testEmbeddedByValue()                      {}
@@ -2586,6 +2622,42 @@ func _AdminService_ProbeRegistry_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_ReportCluster_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportClusterRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ReportCluster(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ReportCluster_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ReportCluster(ctx, req.(*ReportClusterRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_Running_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RunningRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).Running(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_Running_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).Running(ctx, req.(*RunningRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AdminService_ServiceDesc is the grpc.ServiceDesc for AdminService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -2804,6 +2876,14 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ProbeRegistry",
 			Handler:    _AdminService_ProbeRegistry_Handler,
+		},
+		{
+			MethodName: "ReportCluster",
+			Handler:    _AdminService_ReportCluster_Handler,
+		},
+		{
+			MethodName: "Running",
+			Handler:    _AdminService_Running_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

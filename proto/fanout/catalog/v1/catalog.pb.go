@@ -41,6 +41,8 @@ const (
 	Obstacle_OBSTACLE_FREEZE Obstacle = 3
 	// OBSTACLE_SHADOW means that all sites of the group are in shadow mode.
 	Obstacle_OBSTACLE_SHADOW Obstacle = 4
+	// OBSTACLE_SILENCE means that a group has the release, but none of its sites answers. Feature level 10.
+	Obstacle_OBSTACLE_SILENCE Obstacle = 5
 )
 
 // Enum value maps for Obstacle.
@@ -51,6 +53,7 @@ var (
 		2: "OBSTACLE_BUDGET",
 		3: "OBSTACLE_FREEZE",
 		4: "OBSTACLE_SHADOW",
+		5: "OBSTACLE_SILENCE",
 	}
 	Obstacle_value = map[string]int32{
 		"OBSTACLE_UNSPECIFIED": 0,
@@ -58,6 +61,7 @@ var (
 		"OBSTACLE_BUDGET":      2,
 		"OBSTACLE_FREEZE":      3,
 		"OBSTACLE_SHADOW":      4,
+		"OBSTACLE_SILENCE":     5,
 	}
 )
 
@@ -86,6 +90,59 @@ func (x Obstacle) Number() protoreflect.EnumNumber {
 // Deprecated: Use Obstacle.Descriptor instead.
 func (Obstacle) EnumDescriptor() ([]byte, []int) {
 	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{0}
+}
+
+// Contact says whether the sites of a group answer.
+type Contact int32
+
+const (
+	// CONTACT_UNSPECIFIED means that a site answers, or that this does not matter.
+	Contact_CONTACT_UNSPECIFIED Contact = 0
+	// CONTACT_UNKNOWN means that a new leader has not heard from any of them yet.
+	Contact_CONTACT_UNKNOWN Contact = 1
+	// CONTACT_LOST means that all of them are unreachable.
+	Contact_CONTACT_LOST Contact = 2
+)
+
+// Enum value maps for Contact.
+var (
+	Contact_name = map[int32]string{
+		0: "CONTACT_UNSPECIFIED",
+		1: "CONTACT_UNKNOWN",
+		2: "CONTACT_LOST",
+	}
+	Contact_value = map[string]int32{
+		"CONTACT_UNSPECIFIED": 0,
+		"CONTACT_UNKNOWN":     1,
+		"CONTACT_LOST":        2,
+	}
+)
+
+func (x Contact) Enum() *Contact {
+	p := new(Contact)
+	*p = x
+	return p
+}
+
+func (x Contact) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Contact) Descriptor() protoreflect.EnumDescriptor {
+	return file_fanout_catalog_v1_catalog_proto_enumTypes[1].Descriptor()
+}
+
+func (Contact) Type() protoreflect.EnumType {
+	return &file_fanout_catalog_v1_catalog_proto_enumTypes[1]
+}
+
+func (x Contact) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Contact.Descriptor instead.
+func (Contact) EnumDescriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_catalog_proto_rawDescGZIP(), []int{1}
 }
 
 // Kind is the reason for a cover.
@@ -129,11 +186,11 @@ func (x Cover_Kind) String() string {
 }
 
 func (Cover_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_fanout_catalog_v1_catalog_proto_enumTypes[1].Descriptor()
+	return file_fanout_catalog_v1_catalog_proto_enumTypes[2].Descriptor()
 }
 
 func (Cover_Kind) Type() protoreflect.EnumType {
-	return &file_fanout_catalog_v1_catalog_proto_enumTypes[1]
+	return &file_fanout_catalog_v1_catalog_proto_enumTypes[2]
 }
 
 func (x Cover_Kind) Number() protoreflect.EnumNumber {
@@ -254,11 +311,11 @@ func (x RolloutStep_Kind) String() string {
 }
 
 func (RolloutStep_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_fanout_catalog_v1_catalog_proto_enumTypes[2].Descriptor()
+	return file_fanout_catalog_v1_catalog_proto_enumTypes[3].Descriptor()
 }
 
 func (RolloutStep_Kind) Type() protoreflect.EnumType {
-	return &file_fanout_catalog_v1_catalog_proto_enumTypes[2]
+	return &file_fanout_catalog_v1_catalog_proto_enumTypes[3]
 }
 
 func (x RolloutStep_Kind) Number() protoreflect.EnumNumber {
@@ -315,11 +372,11 @@ func (x Recovery_Phase) String() string {
 }
 
 func (Recovery_Phase) Descriptor() protoreflect.EnumDescriptor {
-	return file_fanout_catalog_v1_catalog_proto_enumTypes[3].Descriptor()
+	return file_fanout_catalog_v1_catalog_proto_enumTypes[4].Descriptor()
 }
 
 func (Recovery_Phase) Type() protoreflect.EnumType {
-	return &file_fanout_catalog_v1_catalog_proto_enumTypes[3]
+	return &file_fanout_catalog_v1_catalog_proto_enumTypes[4]
 }
 
 func (x Recovery_Phase) Number() protoreflect.EnumNumber {
@@ -2528,6 +2585,7 @@ type Change struct {
 	//	*Change_SetRecovery
 	//	*Change_TakeBack
 	//	*Change_RestoreAccess
+	//	*Change_NoteCluster
 	Kind          isChange_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2975,6 +3033,15 @@ func (x *Change) GetRestoreAccess() *RestoreAccess {
 	return nil
 }
 
+func (x *Change) GetNoteCluster() *NoteCluster {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_NoteCluster); ok {
+			return x.NoteCluster
+		}
+	}
+	return nil
+}
+
 type isChange_Kind interface {
 	isChange_Kind()
 }
@@ -3205,6 +3272,11 @@ type Change_RestoreAccess struct {
 	RestoreAccess *RestoreAccess `protobuf:"bytes,170,opt,name=restore_access,json=restoreAccess,proto3,oneof"`
 }
 
+type Change_NoteCluster struct {
+	// note_cluster needs feature level 10.
+	NoteCluster *NoteCluster `protobuf:"bytes,180,opt,name=note_cluster,json=noteCluster,proto3,oneof"`
+}
+
 func (*Change_Found) isChange_Kind() {}
 
 func (*Change_Publish) isChange_Kind() {}
@@ -3294,6 +3366,8 @@ func (*Change_SetRecovery) isChange_Kind() {}
 func (*Change_TakeBack) isChange_Kind() {}
 
 func (*Change_RestoreAccess) isChange_Kind() {}
+
+func (*Change_NoteCluster) isChange_Kind() {}
 
 // ApplySettings changes settings of several kinds in one step. It is refused as a whole if one of its changes is
 // refused, or if the settings are no longer those that its author has read.
@@ -5391,6 +5465,7 @@ type SnapshotItem struct {
 	//	*SnapshotItem_FreezeBelow
 	//	*SnapshotItem_FrozenTag
 	//	*SnapshotItem_Episode
+	//	*SnapshotItem_Cluster
 	Kind          isSnapshotItem_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5550,6 +5625,15 @@ func (x *SnapshotItem) GetEpisode() *Episode {
 	return nil
 }
 
+func (x *SnapshotItem) GetCluster() *Cluster {
+	if x != nil {
+		if x, ok := x.Kind.(*SnapshotItem_Cluster); ok {
+			return x.Cluster
+		}
+	}
+	return nil
+}
+
 type isSnapshotItem_Kind interface {
 	isSnapshotItem_Kind()
 }
@@ -5619,6 +5703,11 @@ type SnapshotItem_Episode struct {
 	Episode *Episode `protobuf:"bytes,40,opt,name=episode,proto3,oneof"`
 }
 
+type SnapshotItem_Cluster struct {
+	// cluster is a cluster of this group. Feature level 10.
+	Cluster *Cluster `protobuf:"bytes,50,opt,name=cluster,proto3,oneof"`
+}
+
 func (*SnapshotItem_Header) isSnapshotItem_Kind() {}
 
 func (*SnapshotItem_Record) isSnapshotItem_Kind() {}
@@ -5644,6 +5733,8 @@ func (*SnapshotItem_FreezeBelow) isSnapshotItem_Kind() {}
 func (*SnapshotItem_FrozenTag) isSnapshotItem_Kind() {}
 
 func (*SnapshotItem_Episode) isSnapshotItem_Kind() {}
+
+func (*SnapshotItem_Cluster) isSnapshotItem_Kind() {}
 
 // SnapshotHeader contains the single values of the state.
 type SnapshotHeader struct {
@@ -6166,10 +6257,16 @@ type Wave struct {
 	// match_labels are the labels that the plan file names instead of patterns.
 	MatchLabels map[string]string `protobuf:"bytes,21,rep,name=match_labels,json=matchLabels,proto3" json:"match_labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// needs_canary means that the wave does not skip all its groups while no group below headquarters has the release.
-	// It is set if other waves follow, and the plan file does not set on_offline, which is then skip. Feature level 9.
-	NeedsCanary   bool `protobuf:"varint,22,opt,name=needs_canary,json=needsCanary,proto3" json:"needs_canary,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// It is set if other waves follow or with await_healthy, unless the plan file sets on_offline. Feature level 9.
+	NeedsCanary bool `protobuf:"varint,22,opt,name=needs_canary,json=needsCanary,proto3" json:"needs_canary,omitempty"`
+	// await_healthy means that a group counts only while its clusters report the release as healthy. Feature level 10,
+	// like the field below.
+	AwaitHealthy bool `protobuf:"varint,23,opt,name=await_healthy,json=awaitHealthy,proto3" json:"await_healthy,omitempty"`
+	// soak_needs_contact means that unreachable groups matter during the soak. It is set unless the plan file sets
+	// on_offline to skip.
+	SoakNeedsContact bool `protobuf:"varint,24,opt,name=soak_needs_contact,json=soakNeedsContact,proto3" json:"soak_needs_contact,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Wave) Reset() {
@@ -6296,6 +6393,20 @@ func (x *Wave) GetMatchLabels() map[string]string {
 func (x *Wave) GetNeedsCanary() bool {
 	if x != nil {
 		return x.NeedsCanary
+	}
+	return false
+}
+
+func (x *Wave) GetAwaitHealthy() bool {
+	if x != nil {
+		return x.AwaitHealthy
+	}
+	return false
+}
+
+func (x *Wave) GetSoakNeedsContact() bool {
+	if x != nil {
+		return x.SoakNeedsContact
 	}
 	return false
 }
@@ -7956,7 +8067,10 @@ type RolloutGroup struct {
 	Obstacle Obstacle `protobuf:"varint,13,opt,name=obstacle,proto3,enum=fanout.catalog.v1.Obstacle" json:"obstacle,omitempty"`
 	// awaited means that the group can't get the release now, and that its wave waits for it: see Wave.needs_canary.
 	// Feature level 9.
-	Awaited       bool `protobuf:"varint,14,opt,name=awaited,proto3" json:"awaited,omitempty"`
+	Awaited bool `protobuf:"varint,14,opt,name=awaited,proto3" json:"awaited,omitempty"`
+	// running is what the group's clusters last reported of the release while the rollout observed them. After a rollback, it
+	// is set while the release may still run there. Absent: nothing was reported. Feature level 10.
+	Running       *Running `protobuf:"bytes,15,opt,name=running,proto3" json:"running,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8087,6 +8201,13 @@ func (x *RolloutGroup) GetAwaited() bool {
 		return x.Awaited
 	}
 	return false
+}
+
+func (x *RolloutGroup) GetRunning() *Running {
+	if x != nil {
+		return x.Running
+	}
+	return nil
 }
 
 // RolloutReceipt confirms that a site got all items of a rollout, or has returned to what it had before.
@@ -8650,7 +8771,11 @@ type ObservedGroup struct {
 	// name.
 	Sites []string `protobuf:"bytes,4,rep,name=sites,proto3" json:"sites,omitempty"`
 	// obstacle is what programs need to know of reason. The catalog ignores it below feature level 6.
-	Obstacle      Obstacle `protobuf:"varint,5,opt,name=obstacle,proto3,enum=fanout.catalog.v1.Obstacle" json:"obstacle,omitempty"`
+	Obstacle Obstacle `protobuf:"varint,5,opt,name=obstacle,proto3,enum=fanout.catalog.v1.Obstacle" json:"obstacle,omitempty"`
+	// running is as in RolloutGroup. Feature level 10, like the field below.
+	Running *Running `protobuf:"bytes,6,opt,name=running,proto3" json:"running,omitempty"`
+	// contact says whether a group that is delivered still answers.
+	Contact       Contact `protobuf:"varint,7,opt,name=contact,proto3,enum=fanout.catalog.v1.Contact" json:"contact,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8718,6 +8843,20 @@ func (x *ObservedGroup) GetObstacle() Obstacle {
 		return x.Obstacle
 	}
 	return Obstacle_OBSTACLE_UNSPECIFIED
+}
+
+func (x *ObservedGroup) GetRunning() *Running {
+	if x != nil {
+		return x.Running
+	}
+	return nil
+}
+
+func (x *ObservedGroup) GetContact() Contact {
+	if x != nil {
+		return x.Contact
+	}
+	return Contact_CONTACT_UNSPECIFIED
 }
 
 // ObservedCheck is one attempt of a check.
@@ -10050,7 +10189,7 @@ var File_fanout_catalog_v1_catalog_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\n" +
-	"\x1ffanout/catalog/v1/catalog.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1ffanout/catalog/v1/episode.proto\x1a\x1cfanout/catalog/v1/pull.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"|\n" +
+	"\x1ffanout/catalog/v1/catalog.proto\x12\x11fanout.catalog.v1\x1a\x1efanout/catalog/v1/access.proto\x1a\x1efanout/catalog/v1/budget.proto\x1a\x1ffanout/catalog/v1/cluster.proto\x1a\x1ffanout/catalog/v1/episode.proto\x1a\x1cfanout/catalog/v1/pull.proto\x1a\x1dfanout/catalog/v1/trust.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"|\n" +
 	"\n" +
 	"Descriptor\x12\x1d\n" +
 	"\n" +
@@ -10227,7 +10366,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05level\x18\x04 \x01(\rR\x05level\x12!\n" +
 	"\ftime_doubted\x18\x05 \x01(\bR\vtimeDoubted\x12\x1a\n" +
 	"\bchecksum\x18\n" +
-	" \x01(\tR\bchecksum\"\x96\x18\n" +
+	" \x01(\tR\bchecksum\"\xdc\x18\n" +
 	"\x06Change\x120\n" +
 	"\x05found\x18\x01 \x01(\v2\x18.fanout.catalog.v1.FoundH\x00R\x05found\x126\n" +
 	"\apublish\x18\x02 \x01(\v2\x1a.fanout.catalog.v1.PublishH\x00R\apublish\x12<\n" +
@@ -10278,7 +10417,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\rnote_episodes\x18\x8c\x01 \x01(\v2\x1f.fanout.catalog.v1.NoteEpisodesH\x00R\fnoteEpisodes\x12D\n" +
 	"\fset_recovery\x18\x96\x01 \x01(\v2\x1e.fanout.catalog.v1.SetRecoveryH\x00R\vsetRecovery\x12;\n" +
 	"\ttake_back\x18\x97\x01 \x01(\v2\x1b.fanout.catalog.v1.TakeBackH\x00R\btakeBack\x12J\n" +
-	"\x0erestore_access\x18\xaa\x01 \x01(\v2 .fanout.catalog.v1.RestoreAccessH\x00R\rrestoreAccessB\x06\n" +
+	"\x0erestore_access\x18\xaa\x01 \x01(\v2 .fanout.catalog.v1.RestoreAccessH\x00R\rrestoreAccess\x12D\n" +
+	"\fnote_cluster\x18\xb4\x01 \x01(\v2\x1e.fanout.catalog.v1.NoteClusterH\x00R\vnoteClusterB\x06\n" +
 	"\x04kind\"\xbf\x01\n" +
 	"\rApplySettings\x123\n" +
 	"\achanges\x18\x01 \x03(\v2\x19.fanout.catalog.v1.ChangeR\achanges\x12%\n" +
@@ -10448,7 +10588,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06freeze\x18\v \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\x127\n" +
 	"\breleased\x18\x14 \x03(\v2\x1b.fanout.catalog.v1.ReleasedR\breleased\x12!\n" +
 	"\fpruned_early\x18( \x01(\x04R\vprunedEarly\x128\n" +
-	"\brecovery\x18\x96\x01 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\"\x98\x06\n" +
+	"\brecovery\x18\x96\x01 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\"\xd0\x06\n" +
 	"\fSnapshotItem\x12;\n" +
 	"\x06header\x18\x01 \x01(\v2!.fanout.catalog.v1.SnapshotHeaderH\x00R\x06header\x123\n" +
 	"\x06record\x18\x02 \x01(\v2\x19.fanout.catalog.v1.RecordH\x00R\x06record\x123\n" +
@@ -10464,7 +10604,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\ffreeze_below\x18\x1e \x01(\v2\x19.fanout.catalog.v1.FreezeH\x00R\vfreezeBelow\x12=\n" +
 	"\n" +
 	"frozen_tag\x18\x1f \x01(\v2\x1c.fanout.catalog.v1.FrozenTagH\x00R\tfrozenTag\x126\n" +
-	"\aepisode\x18( \x01(\v2\x1a.fanout.catalog.v1.EpisodeH\x00R\aepisodeB\x06\n" +
+	"\aepisode\x18( \x01(\v2\x1a.fanout.catalog.v1.EpisodeH\x00R\aepisode\x126\n" +
+	"\acluster\x182 \x01(\v2\x1a.fanout.catalog.v1.ClusterH\x00R\aclusterB\x06\n" +
 	"\x04kind\"\xfd\n" +
 	"\n" +
 	"\x0eSnapshotHeader\x12\x16\n" +
@@ -10512,7 +10653,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\btimezone\x18\x02 \x01(\tR\btimezone\x12-\n" +
 	"\x05waves\x18\x03 \x03(\v2\x17.fanout.catalog.v1.WaveR\x05waves\x12\x1d\n" +
 	"\n" +
-	"all_groups\x18\x04 \x01(\bR\tallGroups\"\xff\x04\n" +
+	"all_groups\x18\x04 \x01(\bR\tallGroups\"\xd2\x05\n" +
 	"\x04Wave\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x12%\n" +
@@ -10530,7 +10671,9 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bdeadline\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdeadline\x12\x1a\n" +
 	"\bpatterns\x18\x14 \x03(\tR\bpatterns\x12K\n" +
 	"\fmatch_labels\x18\x15 \x03(\v2(.fanout.catalog.v1.Wave.MatchLabelsEntryR\vmatchLabels\x12!\n" +
-	"\fneeds_canary\x18\x16 \x01(\bR\vneedsCanary\x1a>\n" +
+	"\fneeds_canary\x18\x16 \x01(\bR\vneedsCanary\x12#\n" +
+	"\rawait_healthy\x18\x17 \x01(\bR\fawaitHealthy\x12,\n" +
+	"\x12soak_needs_contact\x18\x18 \x01(\bR\x10soakNeedsContact\x1a>\n" +
 	"\x10MatchLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"{\n" +
@@ -10675,7 +10818,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x1a\n" +
 	"\bbaseline\x18\x03 \x01(\tR\bbaseline\x12\x18\n" +
 	"\averdict\x18\x04 \x01(\tR\averdict\x12\x1a\n" +
-	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xf9\x03\n" +
+	"\bdocument\x18\x05 \x01(\fR\bdocument\"\xaf\x04\n" +
 	"\fRolloutGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04wave\x18\x02 \x01(\rR\x04wave\x12\x14\n" +
@@ -10691,7 +10834,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06waited\x18\v \x01(\v2\x19.google.protobuf.DurationR\x06waited\x12=\n" +
 	"\breceipts\x18\f \x03(\v2!.fanout.catalog.v1.RolloutReceiptR\breceipts\x127\n" +
 	"\bobstacle\x18\r \x01(\x0e2\x1b.fanout.catalog.v1.ObstacleR\bobstacle\x12\x18\n" +
-	"\aawaited\x18\x0e \x01(\bR\aawaited\"\x92\x01\n" +
+	"\aawaited\x18\x0e \x01(\bR\aawaited\x124\n" +
+	"\arunning\x18\x0f \x01(\v2\x1a.fanout.catalog.v1.RunningR\arunning\"\x92\x01\n" +
 	"\x0eRolloutReceipt\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
@@ -10765,13 +10909,15 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	" \x03(\v2\x1e.fanout.catalog.v1.JoinedGroupR\x06joined\"7\n" +
 	"\vJoinedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
-	"\x04wave\x18\x02 \x01(\rR\x04wave\"\xa2\x01\n" +
+	"\x04wave\x18\x02 \x01(\rR\x04wave\"\x8e\x02\n" +
 	"\rObservedGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05sites\x18\x04 \x03(\tR\x05sites\x127\n" +
-	"\bobstacle\x18\x05 \x01(\x0e2\x1b.fanout.catalog.v1.ObstacleR\bobstacle\"\xe5\x01\n" +
+	"\bobstacle\x18\x05 \x01(\x0e2\x1b.fanout.catalog.v1.ObstacleR\bobstacle\x124\n" +
+	"\arunning\x18\x06 \x01(\v2\x1a.fanout.catalog.v1.RunningR\arunning\x124\n" +
+	"\acontact\x18\a \x01(\x0e2\x1a.fanout.catalog.v1.ContactR\acontact\"\xe5\x01\n" +
 	"\rObservedCheck\x12\x12\n" +
 	"\x04wave\x18\x01 \x01(\rR\x04wave\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\bR\x05after\x12\x14\n" +
@@ -10880,13 +11026,18 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\bTakeBack\x121\n" +
 	"\x06record\x18\x01 \x01(\v2\x19.fanout.catalog.v1.RecordR\x06record\x125\n" +
 	"\adecided\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.DecisionR\adecided\x12#\n" +
-	"\rkeep_rollouts\x18\x03 \x01(\bR\fkeepRollouts*v\n" +
+	"\rkeep_rollouts\x18\x03 \x01(\bR\fkeepRollouts*\x8c\x01\n" +
 	"\bObstacle\x12\x18\n" +
 	"\x14OBSTACLE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rOBSTACLE_NONE\x10\x01\x12\x13\n" +
 	"\x0fOBSTACLE_BUDGET\x10\x02\x12\x13\n" +
 	"\x0fOBSTACLE_FREEZE\x10\x03\x12\x13\n" +
-	"\x0fOBSTACLE_SHADOW\x10\x04B?Z=github.com/fanout-io/fanout/proto/fanout/catalog/v1;catalogv1b\x06proto3"
+	"\x0fOBSTACLE_SHADOW\x10\x04\x12\x14\n" +
+	"\x10OBSTACLE_SILENCE\x10\x05*I\n" +
+	"\aContact\x12\x17\n" +
+	"\x13CONTACT_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fCONTACT_UNKNOWN\x10\x01\x12\x10\n" +
+	"\fCONTACT_LOST\x10\x02B?Z=github.com/fanout-io/fanout/proto/fanout/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_fanout_catalog_v1_catalog_proto_rawDescOnce sync.Once
@@ -10900,396 +11051,405 @@ func file_fanout_catalog_v1_catalog_proto_rawDescGZIP() []byte {
 	return file_fanout_catalog_v1_catalog_proto_rawDescData
 }
 
-var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_fanout_catalog_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
 var file_fanout_catalog_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 108)
 var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(Obstacle)(0),                 // 0: fanout.catalog.v1.Obstacle
-	(Cover_Kind)(0),               // 1: fanout.catalog.v1.Cover.Kind
-	(RolloutStep_Kind)(0),         // 2: fanout.catalog.v1.RolloutStep.Kind
-	(Recovery_Phase)(0),           // 3: fanout.catalog.v1.Recovery.Phase
-	(*Descriptor)(nil),            // 4: fanout.catalog.v1.Descriptor
-	(*Record)(nil),                // 5: fanout.catalog.v1.Record
-	(*Lifecycle)(nil),             // 6: fanout.catalog.v1.Lifecycle
-	(*Index)(nil),                 // 7: fanout.catalog.v1.Index
-	(*Position)(nil),              // 8: fanout.catalog.v1.Position
-	(*Ancestor)(nil),              // 9: fanout.catalog.v1.Ancestor
-	(*Subscription)(nil),          // 10: fanout.catalog.v1.Subscription
-	(*TagFilter)(nil),             // 11: fanout.catalog.v1.TagFilter
-	(*TagRule)(nil),               // 12: fanout.catalog.v1.TagRule
-	(*KeepRule)(nil),              // 13: fanout.catalog.v1.KeepRule
-	(*Partial)(nil),               // 14: fanout.catalog.v1.Partial
-	(*Holding)(nil),               // 15: fanout.catalog.v1.Holding
-	(*Scope)(nil),                 // 16: fanout.catalog.v1.Scope
-	(*Member)(nil),                // 17: fanout.catalog.v1.Member
-	(*GroupSettings)(nil),         // 18: fanout.catalog.v1.GroupSettings
-	(*GroupConfigs)(nil),          // 19: fanout.catalog.v1.GroupConfigs
-	(*GroupConfig)(nil),           // 20: fanout.catalog.v1.GroupConfig
-	(*PullRules)(nil),             // 21: fanout.catalog.v1.PullRules
-	(*GroupValues)(nil),           // 22: fanout.catalog.v1.GroupValues
-	(*Patterns)(nil),              // 23: fanout.catalog.v1.Patterns
-	(*SetGroupConfigs)(nil),       // 24: fanout.catalog.v1.SetGroupConfigs
-	(*PublishSettings)(nil),       // 25: fanout.catalog.v1.PublishSettings
-	(*DriftSettings)(nil),         // 26: fanout.catalog.v1.DriftSettings
-	(*Group)(nil),                 // 27: fanout.catalog.v1.Group
-	(*GroupSite)(nil),             // 28: fanout.catalog.v1.GroupSite
-	(*Command)(nil),               // 29: fanout.catalog.v1.Command
-	(*Change)(nil),                // 30: fanout.catalog.v1.Change
-	(*ApplySettings)(nil),         // 31: fanout.catalog.v1.ApplySettings
-	(*ReplaceRecords)(nil),        // 32: fanout.catalog.v1.ReplaceRecords
-	(*ReplaceRecord)(nil),         // 33: fanout.catalog.v1.ReplaceRecord
-	(*SetLevel)(nil),              // 34: fanout.catalog.v1.SetLevel
-	(*Found)(nil),                 // 35: fanout.catalog.v1.Found
-	(*Publish)(nil),               // 36: fanout.catalog.v1.Publish
-	(*Pin)(nil),                   // 37: fanout.catalog.v1.Pin
-	(*Unpublish)(nil),             // 38: fanout.catalog.v1.Unpublish
-	(*Import)(nil),                // 39: fanout.catalog.v1.Import
-	(*Shed)(nil),                  // 40: fanout.catalog.v1.Shed
-	(*ResyncProgress)(nil),        // 41: fanout.catalog.v1.ResyncProgress
-	(*Served)(nil),                // 42: fanout.catalog.v1.Served
-	(*SetMember)(nil),             // 43: fanout.catalog.v1.SetMember
-	(*RemoveMember)(nil),          // 44: fanout.catalog.v1.RemoveMember
-	(*SetSettings)(nil),           // 45: fanout.catalog.v1.SetSettings
-	(*SetGroup)(nil),              // 46: fanout.catalog.v1.SetGroup
-	(*ForgetGroup)(nil),           // 47: fanout.catalog.v1.ForgetGroup
-	(*Prune)(nil),                 // 48: fanout.catalog.v1.Prune
-	(*Conflict)(nil),              // 49: fanout.catalog.v1.Conflict
-	(*NoteConflict)(nil),          // 50: fanout.catalog.v1.NoteConflict
-	(*SettleConflict)(nil),        // 51: fanout.catalog.v1.SettleConflict
-	(*Deletion)(nil),              // 52: fanout.catalog.v1.Deletion
-	(*NoteDeletion)(nil),          // 53: fanout.catalog.v1.NoteDeletion
-	(*Expire)(nil),                // 54: fanout.catalog.v1.Expire
-	(*SettleDeletion)(nil),        // 55: fanout.catalog.v1.SettleDeletion
-	(*AcceptEpoch)(nil),           // 56: fanout.catalog.v1.AcceptEpoch
-	(*RestoreCatalog)(nil),        // 57: fanout.catalog.v1.RestoreCatalog
-	(*SnapshotItem)(nil),          // 58: fanout.catalog.v1.SnapshotItem
-	(*SnapshotHeader)(nil),        // 59: fanout.catalog.v1.SnapshotHeader
-	(*ResyncSeen)(nil),            // 60: fanout.catalog.v1.ResyncSeen
-	(*SnapshotTrailer)(nil),       // 61: fanout.catalog.v1.SnapshotTrailer
-	(*Plan)(nil),                  // 62: fanout.catalog.v1.Plan
-	(*Wave)(nil),                  // 63: fanout.catalog.v1.Wave
-	(*Gate)(nil),                  // 64: fanout.catalog.v1.Gate
-	(*Approval)(nil),              // 65: fanout.catalog.v1.Approval
-	(*Check)(nil),                 // 66: fanout.catalog.v1.Check
-	(*Window)(nil),                // 67: fanout.catalog.v1.Window
-	(*Release)(nil),               // 68: fanout.catalog.v1.Release
-	(*Policy)(nil),                // 69: fanout.catalog.v1.Policy
-	(*Rollout)(nil),               // 70: fanout.catalog.v1.Rollout
-	(*RolloutItem)(nil),           // 71: fanout.catalog.v1.RolloutItem
-	(*Cover)(nil),                 // 72: fanout.catalog.v1.Cover
-	(*ReleaseFile)(nil),           // 73: fanout.catalog.v1.ReleaseFile
-	(*Released)(nil),              // 74: fanout.catalog.v1.Released
-	(*Undone)(nil),                // 75: fanout.catalog.v1.Undone
-	(*UndoneImage)(nil),           // 76: fanout.catalog.v1.UndoneImage
-	(*RolloutWave)(nil),           // 77: fanout.catalog.v1.RolloutWave
-	(*Exception)(nil),             // 78: fanout.catalog.v1.Exception
-	(*RolloutGate)(nil),           // 79: fanout.catalog.v1.RolloutGate
-	(*GateAnswer)(nil),            // 80: fanout.catalog.v1.GateAnswer
-	(*RolloutGroup)(nil),          // 81: fanout.catalog.v1.RolloutGroup
-	(*RolloutReceipt)(nil),        // 82: fanout.catalog.v1.RolloutReceipt
-	(*RolloutStep)(nil),           // 83: fanout.catalog.v1.RolloutStep
-	(*StartRollout)(nil),          // 84: fanout.catalog.v1.StartRollout
-	(*SteerRollout)(nil),          // 85: fanout.catalog.v1.SteerRollout
-	(*ObserveRollout)(nil),        // 86: fanout.catalog.v1.ObserveRollout
-	(*JoinedGroup)(nil),           // 87: fanout.catalog.v1.JoinedGroup
-	(*ObservedGroup)(nil),         // 88: fanout.catalog.v1.ObservedGroup
-	(*ObservedCheck)(nil),         // 89: fanout.catalog.v1.ObservedCheck
-	(*ArchivedRollout)(nil),       // 90: fanout.catalog.v1.ArchivedRollout
-	(*ArchiveRollout)(nil),        // 91: fanout.catalog.v1.ArchiveRollout
-	(*StoredPlan)(nil),            // 92: fanout.catalog.v1.StoredPlan
-	(*SetPlan)(nil),               // 93: fanout.catalog.v1.SetPlan
-	(*SetPolicies)(nil),           // 94: fanout.catalog.v1.SetPolicies
-	(*Freeze)(nil),                // 95: fanout.catalog.v1.Freeze
-	(*FreezeException)(nil),       // 96: fanout.catalog.v1.FreezeException
-	(*FrozenReturn)(nil),          // 97: fanout.catalog.v1.FrozenReturn
-	(*SetFreeze)(nil),             // 98: fanout.catalog.v1.SetFreeze
-	(*SetFreezesAbove)(nil),       // 99: fanout.catalog.v1.SetFreezesAbove
-	(*NoteFreezes)(nil),           // 100: fanout.catalog.v1.NoteFreezes
-	(*FrozenTag)(nil),             // 101: fanout.catalog.v1.FrozenTag
-	(*FormerRecord)(nil),          // 102: fanout.catalog.v1.FormerRecord
-	(*FrozenReport)(nil),          // 103: fanout.catalog.v1.FrozenReport
-	(*Decision)(nil),              // 104: fanout.catalog.v1.Decision
-	(*Recovery)(nil),              // 105: fanout.catalog.v1.Recovery
-	(*SetRecovery)(nil),           // 106: fanout.catalog.v1.SetRecovery
-	(*TakeBack)(nil),              // 107: fanout.catalog.v1.TakeBack
-	nil,                           // 108: fanout.catalog.v1.GroupSettings.LabelsEntry
-	nil,                           // 109: fanout.catalog.v1.GroupValues.LabelsEntry
-	nil,                           // 110: fanout.catalog.v1.Group.LabelsEntry
-	nil,                           // 111: fanout.catalog.v1.Wave.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil), // 112: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 113: google.protobuf.Duration
-	(*Signature)(nil),             // 114: fanout.catalog.v1.Signature
-	(*SetAccess)(nil),             // 115: fanout.catalog.v1.SetAccess
-	(*AddToken)(nil),              // 116: fanout.catalog.v1.AddToken
-	(*DeleteToken)(nil),           // 117: fanout.catalog.v1.DeleteToken
-	(*UseToken)(nil),              // 118: fanout.catalog.v1.UseToken
-	(*SetRevocation)(nil),         // 119: fanout.catalog.v1.SetRevocation
-	(*SetAuthority)(nil),          // 120: fanout.catalog.v1.SetAuthority
-	(*SetBudgets)(nil),            // 121: fanout.catalog.v1.SetBudgets
-	(*SetRateOverride)(nil),       // 122: fanout.catalog.v1.SetRateOverride
-	(*SetPullAccess)(nil),         // 123: fanout.catalog.v1.SetPullAccess
-	(*NoteEpisodes)(nil),          // 124: fanout.catalog.v1.NoteEpisodes
-	(*RestoreAccess)(nil),         // 125: fanout.catalog.v1.RestoreAccess
-	(*Episode)(nil),               // 126: fanout.catalog.v1.Episode
-	(*Access)(nil),                // 127: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 128: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 129: fanout.catalog.v1.RateOverride
+	(Contact)(0),                  // 1: fanout.catalog.v1.Contact
+	(Cover_Kind)(0),               // 2: fanout.catalog.v1.Cover.Kind
+	(RolloutStep_Kind)(0),         // 3: fanout.catalog.v1.RolloutStep.Kind
+	(Recovery_Phase)(0),           // 4: fanout.catalog.v1.Recovery.Phase
+	(*Descriptor)(nil),            // 5: fanout.catalog.v1.Descriptor
+	(*Record)(nil),                // 6: fanout.catalog.v1.Record
+	(*Lifecycle)(nil),             // 7: fanout.catalog.v1.Lifecycle
+	(*Index)(nil),                 // 8: fanout.catalog.v1.Index
+	(*Position)(nil),              // 9: fanout.catalog.v1.Position
+	(*Ancestor)(nil),              // 10: fanout.catalog.v1.Ancestor
+	(*Subscription)(nil),          // 11: fanout.catalog.v1.Subscription
+	(*TagFilter)(nil),             // 12: fanout.catalog.v1.TagFilter
+	(*TagRule)(nil),               // 13: fanout.catalog.v1.TagRule
+	(*KeepRule)(nil),              // 14: fanout.catalog.v1.KeepRule
+	(*Partial)(nil),               // 15: fanout.catalog.v1.Partial
+	(*Holding)(nil),               // 16: fanout.catalog.v1.Holding
+	(*Scope)(nil),                 // 17: fanout.catalog.v1.Scope
+	(*Member)(nil),                // 18: fanout.catalog.v1.Member
+	(*GroupSettings)(nil),         // 19: fanout.catalog.v1.GroupSettings
+	(*GroupConfigs)(nil),          // 20: fanout.catalog.v1.GroupConfigs
+	(*GroupConfig)(nil),           // 21: fanout.catalog.v1.GroupConfig
+	(*PullRules)(nil),             // 22: fanout.catalog.v1.PullRules
+	(*GroupValues)(nil),           // 23: fanout.catalog.v1.GroupValues
+	(*Patterns)(nil),              // 24: fanout.catalog.v1.Patterns
+	(*SetGroupConfigs)(nil),       // 25: fanout.catalog.v1.SetGroupConfigs
+	(*PublishSettings)(nil),       // 26: fanout.catalog.v1.PublishSettings
+	(*DriftSettings)(nil),         // 27: fanout.catalog.v1.DriftSettings
+	(*Group)(nil),                 // 28: fanout.catalog.v1.Group
+	(*GroupSite)(nil),             // 29: fanout.catalog.v1.GroupSite
+	(*Command)(nil),               // 30: fanout.catalog.v1.Command
+	(*Change)(nil),                // 31: fanout.catalog.v1.Change
+	(*ApplySettings)(nil),         // 32: fanout.catalog.v1.ApplySettings
+	(*ReplaceRecords)(nil),        // 33: fanout.catalog.v1.ReplaceRecords
+	(*ReplaceRecord)(nil),         // 34: fanout.catalog.v1.ReplaceRecord
+	(*SetLevel)(nil),              // 35: fanout.catalog.v1.SetLevel
+	(*Found)(nil),                 // 36: fanout.catalog.v1.Found
+	(*Publish)(nil),               // 37: fanout.catalog.v1.Publish
+	(*Pin)(nil),                   // 38: fanout.catalog.v1.Pin
+	(*Unpublish)(nil),             // 39: fanout.catalog.v1.Unpublish
+	(*Import)(nil),                // 40: fanout.catalog.v1.Import
+	(*Shed)(nil),                  // 41: fanout.catalog.v1.Shed
+	(*ResyncProgress)(nil),        // 42: fanout.catalog.v1.ResyncProgress
+	(*Served)(nil),                // 43: fanout.catalog.v1.Served
+	(*SetMember)(nil),             // 44: fanout.catalog.v1.SetMember
+	(*RemoveMember)(nil),          // 45: fanout.catalog.v1.RemoveMember
+	(*SetSettings)(nil),           // 46: fanout.catalog.v1.SetSettings
+	(*SetGroup)(nil),              // 47: fanout.catalog.v1.SetGroup
+	(*ForgetGroup)(nil),           // 48: fanout.catalog.v1.ForgetGroup
+	(*Prune)(nil),                 // 49: fanout.catalog.v1.Prune
+	(*Conflict)(nil),              // 50: fanout.catalog.v1.Conflict
+	(*NoteConflict)(nil),          // 51: fanout.catalog.v1.NoteConflict
+	(*SettleConflict)(nil),        // 52: fanout.catalog.v1.SettleConflict
+	(*Deletion)(nil),              // 53: fanout.catalog.v1.Deletion
+	(*NoteDeletion)(nil),          // 54: fanout.catalog.v1.NoteDeletion
+	(*Expire)(nil),                // 55: fanout.catalog.v1.Expire
+	(*SettleDeletion)(nil),        // 56: fanout.catalog.v1.SettleDeletion
+	(*AcceptEpoch)(nil),           // 57: fanout.catalog.v1.AcceptEpoch
+	(*RestoreCatalog)(nil),        // 58: fanout.catalog.v1.RestoreCatalog
+	(*SnapshotItem)(nil),          // 59: fanout.catalog.v1.SnapshotItem
+	(*SnapshotHeader)(nil),        // 60: fanout.catalog.v1.SnapshotHeader
+	(*ResyncSeen)(nil),            // 61: fanout.catalog.v1.ResyncSeen
+	(*SnapshotTrailer)(nil),       // 62: fanout.catalog.v1.SnapshotTrailer
+	(*Plan)(nil),                  // 63: fanout.catalog.v1.Plan
+	(*Wave)(nil),                  // 64: fanout.catalog.v1.Wave
+	(*Gate)(nil),                  // 65: fanout.catalog.v1.Gate
+	(*Approval)(nil),              // 66: fanout.catalog.v1.Approval
+	(*Check)(nil),                 // 67: fanout.catalog.v1.Check
+	(*Window)(nil),                // 68: fanout.catalog.v1.Window
+	(*Release)(nil),               // 69: fanout.catalog.v1.Release
+	(*Policy)(nil),                // 70: fanout.catalog.v1.Policy
+	(*Rollout)(nil),               // 71: fanout.catalog.v1.Rollout
+	(*RolloutItem)(nil),           // 72: fanout.catalog.v1.RolloutItem
+	(*Cover)(nil),                 // 73: fanout.catalog.v1.Cover
+	(*ReleaseFile)(nil),           // 74: fanout.catalog.v1.ReleaseFile
+	(*Released)(nil),              // 75: fanout.catalog.v1.Released
+	(*Undone)(nil),                // 76: fanout.catalog.v1.Undone
+	(*UndoneImage)(nil),           // 77: fanout.catalog.v1.UndoneImage
+	(*RolloutWave)(nil),           // 78: fanout.catalog.v1.RolloutWave
+	(*Exception)(nil),             // 79: fanout.catalog.v1.Exception
+	(*RolloutGate)(nil),           // 80: fanout.catalog.v1.RolloutGate
+	(*GateAnswer)(nil),            // 81: fanout.catalog.v1.GateAnswer
+	(*RolloutGroup)(nil),          // 82: fanout.catalog.v1.RolloutGroup
+	(*RolloutReceipt)(nil),        // 83: fanout.catalog.v1.RolloutReceipt
+	(*RolloutStep)(nil),           // 84: fanout.catalog.v1.RolloutStep
+	(*StartRollout)(nil),          // 85: fanout.catalog.v1.StartRollout
+	(*SteerRollout)(nil),          // 86: fanout.catalog.v1.SteerRollout
+	(*ObserveRollout)(nil),        // 87: fanout.catalog.v1.ObserveRollout
+	(*JoinedGroup)(nil),           // 88: fanout.catalog.v1.JoinedGroup
+	(*ObservedGroup)(nil),         // 89: fanout.catalog.v1.ObservedGroup
+	(*ObservedCheck)(nil),         // 90: fanout.catalog.v1.ObservedCheck
+	(*ArchivedRollout)(nil),       // 91: fanout.catalog.v1.ArchivedRollout
+	(*ArchiveRollout)(nil),        // 92: fanout.catalog.v1.ArchiveRollout
+	(*StoredPlan)(nil),            // 93: fanout.catalog.v1.StoredPlan
+	(*SetPlan)(nil),               // 94: fanout.catalog.v1.SetPlan
+	(*SetPolicies)(nil),           // 95: fanout.catalog.v1.SetPolicies
+	(*Freeze)(nil),                // 96: fanout.catalog.v1.Freeze
+	(*FreezeException)(nil),       // 97: fanout.catalog.v1.FreezeException
+	(*FrozenReturn)(nil),          // 98: fanout.catalog.v1.FrozenReturn
+	(*SetFreeze)(nil),             // 99: fanout.catalog.v1.SetFreeze
+	(*SetFreezesAbove)(nil),       // 100: fanout.catalog.v1.SetFreezesAbove
+	(*NoteFreezes)(nil),           // 101: fanout.catalog.v1.NoteFreezes
+	(*FrozenTag)(nil),             // 102: fanout.catalog.v1.FrozenTag
+	(*FormerRecord)(nil),          // 103: fanout.catalog.v1.FormerRecord
+	(*FrozenReport)(nil),          // 104: fanout.catalog.v1.FrozenReport
+	(*Decision)(nil),              // 105: fanout.catalog.v1.Decision
+	(*Recovery)(nil),              // 106: fanout.catalog.v1.Recovery
+	(*SetRecovery)(nil),           // 107: fanout.catalog.v1.SetRecovery
+	(*TakeBack)(nil),              // 108: fanout.catalog.v1.TakeBack
+	nil,                           // 109: fanout.catalog.v1.GroupSettings.LabelsEntry
+	nil,                           // 110: fanout.catalog.v1.GroupValues.LabelsEntry
+	nil,                           // 111: fanout.catalog.v1.Group.LabelsEntry
+	nil,                           // 112: fanout.catalog.v1.Wave.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil), // 113: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 114: google.protobuf.Duration
+	(*Signature)(nil),             // 115: fanout.catalog.v1.Signature
+	(*SetAccess)(nil),             // 116: fanout.catalog.v1.SetAccess
+	(*AddToken)(nil),              // 117: fanout.catalog.v1.AddToken
+	(*DeleteToken)(nil),           // 118: fanout.catalog.v1.DeleteToken
+	(*UseToken)(nil),              // 119: fanout.catalog.v1.UseToken
+	(*SetRevocation)(nil),         // 120: fanout.catalog.v1.SetRevocation
+	(*SetAuthority)(nil),          // 121: fanout.catalog.v1.SetAuthority
+	(*SetBudgets)(nil),            // 122: fanout.catalog.v1.SetBudgets
+	(*SetRateOverride)(nil),       // 123: fanout.catalog.v1.SetRateOverride
+	(*SetPullAccess)(nil),         // 124: fanout.catalog.v1.SetPullAccess
+	(*NoteEpisodes)(nil),          // 125: fanout.catalog.v1.NoteEpisodes
+	(*RestoreAccess)(nil),         // 126: fanout.catalog.v1.RestoreAccess
+	(*NoteCluster)(nil),           // 127: fanout.catalog.v1.NoteCluster
+	(*Episode)(nil),               // 128: fanout.catalog.v1.Episode
+	(*Cluster)(nil),               // 129: fanout.catalog.v1.Cluster
+	(*Access)(nil),                // 130: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 131: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 132: fanout.catalog.v1.RateOverride
+	(*Running)(nil),               // 133: fanout.catalog.v1.Running
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
-	4,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
-	112, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
-	112, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
-	68,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
-	113, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
-	114, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
-	6,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
-	112, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
-	112, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
-	112, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
-	7,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
-	112, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
-	112, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
-	112, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
-	104, // 15: fanout.catalog.v1.Lifecycle.decisions:type_name -> fanout.catalog.v1.Decision
-	104, // 16: fanout.catalog.v1.Lifecycle.withdrawn:type_name -> fanout.catalog.v1.Decision
-	8,   // 17: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
-	11,  // 18: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
-	12,  // 19: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
-	11,  // 20: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
-	11,  // 21: fanout.catalog.v1.Partial.tags:type_name -> fanout.catalog.v1.TagFilter
-	16,  // 22: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
-	14,  // 23: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
-	10,  // 24: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
-	112, // 25: fanout.catalog.v1.Member.removed_at:type_name -> google.protobuf.Timestamp
-	108, // 26: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
-	10,  // 27: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
-	25,  // 28: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
-	26,  // 29: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
-	113, // 30: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
-	22,  // 31: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
-	20,  // 32: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
-	22,  // 33: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
-	21,  // 34: fanout.catalog.v1.GroupConfig.pull:type_name -> fanout.catalog.v1.PullRules
-	23,  // 35: fanout.catalog.v1.PullRules.login:type_name -> fanout.catalog.v1.Patterns
-	109, // 36: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
-	23,  // 37: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
-	23,  // 38: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
-	11,  // 39: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
-	110, // 40: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
-	16,  // 41: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
-	28,  // 42: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
-	13,  // 43: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	22,  // 44: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
-	16,  // 45: fanout.catalog.v1.Group.leftovers:type_name -> fanout.catalog.v1.Scope
-	112, // 46: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
-	30,  // 47: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
-	35,  // 48: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
-	36,  // 49: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
-	38,  // 50: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
-	39,  // 51: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
-	43,  // 52: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
-	44,  // 53: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
-	45,  // 54: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
-	46,  // 55: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
-	47,  // 56: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
-	48,  // 57: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
-	50,  // 58: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
-	51,  // 59: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
-	56,  // 60: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
-	57,  // 61: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
-	53,  // 62: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
-	55,  // 63: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
-	84,  // 64: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
-	85,  // 65: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
-	86,  // 66: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
-	94,  // 67: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
-	98,  // 68: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
-	99,  // 69: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
-	34,  // 70: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
-	115, // 71: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
-	32,  // 72: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
-	116, // 73: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
-	117, // 74: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
-	118, // 75: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
-	119, // 76: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
-	120, // 77: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
-	91,  // 78: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
-	93,  // 79: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
-	96,  // 80: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
-	54,  // 81: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
-	40,  // 82: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
-	121, // 83: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
-	122, // 84: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
-	24,  // 85: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
-	31,  // 86: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
-	123, // 87: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
-	100, // 88: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
-	124, // 89: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
-	106, // 90: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
-	107, // 91: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
-	125, // 92: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
-	30,  // 93: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
-	69,  // 94: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
-	33,  // 95: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	5,   // 96: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	4,   // 97: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 98: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	112, // 99: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	112, // 100: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	37,  // 101: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	112, // 102: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	4,   // 103: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	104, // 104: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
-	5,   // 105: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	8,   // 106: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	9,   // 107: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	16,  // 108: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	14,  // 109: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	101, // 110: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	8,   // 111: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	16,  // 112: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	8,   // 113: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	16,  // 114: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	17,  // 115: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	18,  // 116: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	27,  // 117: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	4,   // 118: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	112, // 119: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	112, // 120: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	112, // 121: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	49,  // 122: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	112, // 123: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	5,   // 124: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	27,  // 125: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	9,   // 126: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	70,  // 127: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	69,  // 128: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	95,  // 129: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	74,  // 130: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	105, // 131: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
-	59,  // 132: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	5,   // 133: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	17,  // 134: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	27,  // 135: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	61,  // 136: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	60,  // 137: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	49,  // 138: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	52,  // 139: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	70,  // 140: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	90,  // 141: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	95,  // 142: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
-	101, // 143: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
-	126, // 144: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
-	8,   // 145: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	9,   // 146: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	112, // 147: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	18,  // 148: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	16,  // 149: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	69,  // 150: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	95,  // 151: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	95,  // 152: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	41,  // 153: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	42,  // 154: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	127, // 155: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	128, // 156: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	92,  // 157: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	74,  // 158: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	90,  // 159: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	76,  // 160: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	129, // 161: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	14,  // 162: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	105, // 163: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
-	63,  // 164: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	113, // 165: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	64,  // 166: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	64,  // 167: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	67,  // 168: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	113, // 169: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	111, // 170: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	65,  // 171: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	66,  // 172: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	113, // 173: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	113, // 174: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	4,   // 175: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 176: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	113, // 177: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	71,  // 178: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	62,  // 179: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	77,  // 180: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	81,  // 181: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	112, // 182: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	112, // 183: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	83,  // 184: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	73,  // 185: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	75,  // 186: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	71,  // 187: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	4,   // 188: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	4,   // 189: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	72,  // 190: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	1,   // 191: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	112, // 192: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	73,  // 193: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	112, // 194: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	112, // 195: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	78,  // 196: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	75,  // 197: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	112, // 198: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	112, // 199: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	113, // 200: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	79,  // 201: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	78,  // 202: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	112, // 203: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	113, // 204: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	113, // 205: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	112, // 206: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	80,  // 207: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	112, // 208: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	112, // 209: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	112, // 210: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	113, // 211: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	82,  // 212: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 213: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	112, // 214: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	112, // 215: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	112, // 216: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	2,   // 217: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	70,  // 218: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	88,  // 219: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	89,  // 220: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	113, // 221: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	87,  // 222: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 223: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	113, // 224: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	80,  // 225: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	112, // 226: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	90,  // 227: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	112, // 228: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	69,  // 229: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	69,  // 230: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	112, // 231: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	112, // 232: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	96,  // 233: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	112, // 234: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	97,  // 235: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	95,  // 236: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	95,  // 237: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	95,  // 238: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	101, // 239: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	102, // 240: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	103, // 241: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	5,   // 242: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	112, // 243: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	112, // 244: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	3,   // 245: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
-	105, // 246: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
-	105, // 247: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
-	5,   // 248: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
-	104, // 249: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
-	250, // [250:250] is the sub-list for method output_type
-	250, // [250:250] is the sub-list for method input_type
-	250, // [250:250] is the sub-list for extension type_name
-	250, // [250:250] is the sub-list for extension extendee
-	0,   // [0:250] is the sub-list for field type_name
+	5,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 1: fanout.catalog.v1.Record.referrers:type_name -> fanout.catalog.v1.Descriptor
+	113, // 2: fanout.catalog.v1.Record.published_at:type_name -> google.protobuf.Timestamp
+	113, // 3: fanout.catalog.v1.Record.pushed_at:type_name -> google.protobuf.Timestamp
+	69,  // 4: fanout.catalog.v1.Record.releases:type_name -> fanout.catalog.v1.Release
+	114, // 5: fanout.catalog.v1.Record.max_freeze:type_name -> google.protobuf.Duration
+	115, // 6: fanout.catalog.v1.Record.signature:type_name -> fanout.catalog.v1.Signature
+	7,   // 7: fanout.catalog.v1.Record.lifecycle:type_name -> fanout.catalog.v1.Lifecycle
+	113, // 8: fanout.catalog.v1.Lifecycle.ordered_at:type_name -> google.protobuf.Timestamp
+	113, // 9: fanout.catalog.v1.Lifecycle.expired_at:type_name -> google.protobuf.Timestamp
+	113, // 10: fanout.catalog.v1.Lifecycle.pinned_until:type_name -> google.protobuf.Timestamp
+	8,   // 11: fanout.catalog.v1.Lifecycle.indexes:type_name -> fanout.catalog.v1.Index
+	113, // 12: fanout.catalog.v1.Lifecycle.urgent_until:type_name -> google.protobuf.Timestamp
+	113, // 13: fanout.catalog.v1.Lifecycle.promoted_at:type_name -> google.protobuf.Timestamp
+	113, // 14: fanout.catalog.v1.Lifecycle.promoted_for_all_at:type_name -> google.protobuf.Timestamp
+	105, // 15: fanout.catalog.v1.Lifecycle.decisions:type_name -> fanout.catalog.v1.Decision
+	105, // 16: fanout.catalog.v1.Lifecycle.withdrawn:type_name -> fanout.catalog.v1.Decision
+	9,   // 17: fanout.catalog.v1.Ancestor.position:type_name -> fanout.catalog.v1.Position
+	12,  // 18: fanout.catalog.v1.Subscription.tags:type_name -> fanout.catalog.v1.TagFilter
+	13,  // 19: fanout.catalog.v1.TagFilter.rules:type_name -> fanout.catalog.v1.TagRule
+	12,  // 20: fanout.catalog.v1.KeepRule.tags:type_name -> fanout.catalog.v1.TagFilter
+	12,  // 21: fanout.catalog.v1.Partial.tags:type_name -> fanout.catalog.v1.TagFilter
+	17,  // 22: fanout.catalog.v1.Holding.demand:type_name -> fanout.catalog.v1.Scope
+	15,  // 23: fanout.catalog.v1.Holding.partial:type_name -> fanout.catalog.v1.Partial
+	11,  // 24: fanout.catalog.v1.Scope.any_of:type_name -> fanout.catalog.v1.Subscription
+	113, // 25: fanout.catalog.v1.Member.removed_at:type_name -> google.protobuf.Timestamp
+	109, // 26: fanout.catalog.v1.GroupSettings.labels:type_name -> fanout.catalog.v1.GroupSettings.LabelsEntry
+	11,  // 27: fanout.catalog.v1.GroupSettings.subscribe:type_name -> fanout.catalog.v1.Subscription
+	26,  // 28: fanout.catalog.v1.GroupSettings.publish:type_name -> fanout.catalog.v1.PublishSettings
+	27,  // 29: fanout.catalog.v1.GroupSettings.drift:type_name -> fanout.catalog.v1.DriftSettings
+	114, // 30: fanout.catalog.v1.GroupSettings.hold_time:type_name -> google.protobuf.Duration
+	23,  // 31: fanout.catalog.v1.GroupSettings.own:type_name -> fanout.catalog.v1.GroupValues
+	21,  // 32: fanout.catalog.v1.GroupConfigs.configs:type_name -> fanout.catalog.v1.GroupConfig
+	23,  // 33: fanout.catalog.v1.GroupConfig.values:type_name -> fanout.catalog.v1.GroupValues
+	22,  // 34: fanout.catalog.v1.GroupConfig.pull:type_name -> fanout.catalog.v1.PullRules
+	24,  // 35: fanout.catalog.v1.PullRules.login:type_name -> fanout.catalog.v1.Patterns
+	110, // 36: fanout.catalog.v1.GroupValues.labels:type_name -> fanout.catalog.v1.GroupValues.LabelsEntry
+	24,  // 37: fanout.catalog.v1.GroupValues.repositories:type_name -> fanout.catalog.v1.Patterns
+	24,  // 38: fanout.catalog.v1.GroupValues.exclude:type_name -> fanout.catalog.v1.Patterns
+	12,  // 39: fanout.catalog.v1.GroupValues.tags:type_name -> fanout.catalog.v1.TagFilter
+	111, // 40: fanout.catalog.v1.Group.labels:type_name -> fanout.catalog.v1.Group.LabelsEntry
+	17,  // 41: fanout.catalog.v1.Group.demand:type_name -> fanout.catalog.v1.Scope
+	29,  // 42: fanout.catalog.v1.Group.sites:type_name -> fanout.catalog.v1.GroupSite
+	14,  // 43: fanout.catalog.v1.Group.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	23,  // 44: fanout.catalog.v1.Group.own:type_name -> fanout.catalog.v1.GroupValues
+	17,  // 45: fanout.catalog.v1.Group.leftovers:type_name -> fanout.catalog.v1.Scope
+	113, // 46: fanout.catalog.v1.Command.time:type_name -> google.protobuf.Timestamp
+	31,  // 47: fanout.catalog.v1.Command.changes:type_name -> fanout.catalog.v1.Change
+	36,  // 48: fanout.catalog.v1.Change.found:type_name -> fanout.catalog.v1.Found
+	37,  // 49: fanout.catalog.v1.Change.publish:type_name -> fanout.catalog.v1.Publish
+	39,  // 50: fanout.catalog.v1.Change.unpublish:type_name -> fanout.catalog.v1.Unpublish
+	40,  // 51: fanout.catalog.v1.Change.import:type_name -> fanout.catalog.v1.Import
+	44,  // 52: fanout.catalog.v1.Change.set_member:type_name -> fanout.catalog.v1.SetMember
+	45,  // 53: fanout.catalog.v1.Change.remove_member:type_name -> fanout.catalog.v1.RemoveMember
+	46,  // 54: fanout.catalog.v1.Change.set_settings:type_name -> fanout.catalog.v1.SetSettings
+	47,  // 55: fanout.catalog.v1.Change.set_group:type_name -> fanout.catalog.v1.SetGroup
+	48,  // 56: fanout.catalog.v1.Change.forget_group:type_name -> fanout.catalog.v1.ForgetGroup
+	49,  // 57: fanout.catalog.v1.Change.prune:type_name -> fanout.catalog.v1.Prune
+	51,  // 58: fanout.catalog.v1.Change.note_conflict:type_name -> fanout.catalog.v1.NoteConflict
+	52,  // 59: fanout.catalog.v1.Change.settle_conflict:type_name -> fanout.catalog.v1.SettleConflict
+	57,  // 60: fanout.catalog.v1.Change.accept_epoch:type_name -> fanout.catalog.v1.AcceptEpoch
+	58,  // 61: fanout.catalog.v1.Change.restore_catalog:type_name -> fanout.catalog.v1.RestoreCatalog
+	54,  // 62: fanout.catalog.v1.Change.note_deletion:type_name -> fanout.catalog.v1.NoteDeletion
+	56,  // 63: fanout.catalog.v1.Change.settle_deletion:type_name -> fanout.catalog.v1.SettleDeletion
+	85,  // 64: fanout.catalog.v1.Change.start_rollout:type_name -> fanout.catalog.v1.StartRollout
+	86,  // 65: fanout.catalog.v1.Change.steer_rollout:type_name -> fanout.catalog.v1.SteerRollout
+	87,  // 66: fanout.catalog.v1.Change.observe_rollout:type_name -> fanout.catalog.v1.ObserveRollout
+	95,  // 67: fanout.catalog.v1.Change.set_policies:type_name -> fanout.catalog.v1.SetPolicies
+	99,  // 68: fanout.catalog.v1.Change.set_freeze:type_name -> fanout.catalog.v1.SetFreeze
+	100, // 69: fanout.catalog.v1.Change.set_freezes_above:type_name -> fanout.catalog.v1.SetFreezesAbove
+	35,  // 70: fanout.catalog.v1.Change.set_level:type_name -> fanout.catalog.v1.SetLevel
+	116, // 71: fanout.catalog.v1.Change.set_access:type_name -> fanout.catalog.v1.SetAccess
+	33,  // 72: fanout.catalog.v1.Change.replace_records:type_name -> fanout.catalog.v1.ReplaceRecords
+	117, // 73: fanout.catalog.v1.Change.add_token:type_name -> fanout.catalog.v1.AddToken
+	118, // 74: fanout.catalog.v1.Change.delete_token:type_name -> fanout.catalog.v1.DeleteToken
+	119, // 75: fanout.catalog.v1.Change.use_token:type_name -> fanout.catalog.v1.UseToken
+	120, // 76: fanout.catalog.v1.Change.set_revocation:type_name -> fanout.catalog.v1.SetRevocation
+	121, // 77: fanout.catalog.v1.Change.set_authority:type_name -> fanout.catalog.v1.SetAuthority
+	92,  // 78: fanout.catalog.v1.Change.archive_rollout:type_name -> fanout.catalog.v1.ArchiveRollout
+	94,  // 79: fanout.catalog.v1.Change.set_plan:type_name -> fanout.catalog.v1.SetPlan
+	97,  // 80: fanout.catalog.v1.Change.add_freeze_exception:type_name -> fanout.catalog.v1.FreezeException
+	55,  // 81: fanout.catalog.v1.Change.expire:type_name -> fanout.catalog.v1.Expire
+	41,  // 82: fanout.catalog.v1.Change.shed:type_name -> fanout.catalog.v1.Shed
+	122, // 83: fanout.catalog.v1.Change.set_budgets:type_name -> fanout.catalog.v1.SetBudgets
+	123, // 84: fanout.catalog.v1.Change.set_rate_override:type_name -> fanout.catalog.v1.SetRateOverride
+	25,  // 85: fanout.catalog.v1.Change.set_group_configs:type_name -> fanout.catalog.v1.SetGroupConfigs
+	32,  // 86: fanout.catalog.v1.Change.apply_settings:type_name -> fanout.catalog.v1.ApplySettings
+	124, // 87: fanout.catalog.v1.Change.set_pull_access:type_name -> fanout.catalog.v1.SetPullAccess
+	101, // 88: fanout.catalog.v1.Change.note_freezes:type_name -> fanout.catalog.v1.NoteFreezes
+	125, // 89: fanout.catalog.v1.Change.note_episodes:type_name -> fanout.catalog.v1.NoteEpisodes
+	107, // 90: fanout.catalog.v1.Change.set_recovery:type_name -> fanout.catalog.v1.SetRecovery
+	108, // 91: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
+	126, // 92: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
+	127, // 93: fanout.catalog.v1.Change.note_cluster:type_name -> fanout.catalog.v1.NoteCluster
+	31,  // 94: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
+	70,  // 95: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
+	34,  // 96: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	6,   // 97: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	5,   // 98: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 99: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	113, // 100: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	113, // 101: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	38,  // 102: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	113, // 103: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	5,   // 104: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	105, // 105: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
+	6,   // 106: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	9,   // 107: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	10,  // 108: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	17,  // 109: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	15,  // 110: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	102, // 111: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	9,   // 112: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	17,  // 113: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	9,   // 114: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	17,  // 115: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	18,  // 116: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	19,  // 117: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	28,  // 118: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	5,   // 119: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	113, // 120: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	113, // 121: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	113, // 122: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	50,  // 123: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	113, // 124: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	6,   // 125: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	28,  // 126: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	10,  // 127: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	71,  // 128: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	70,  // 129: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	96,  // 130: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	75,  // 131: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	106, // 132: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
+	60,  // 133: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	6,   // 134: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	18,  // 135: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	28,  // 136: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	62,  // 137: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	61,  // 138: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	50,  // 139: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	53,  // 140: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	71,  // 141: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	91,  // 142: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	96,  // 143: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
+	102, // 144: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
+	128, // 145: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
+	129, // 146: fanout.catalog.v1.SnapshotItem.cluster:type_name -> fanout.catalog.v1.Cluster
+	9,   // 147: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	10,  // 148: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	113, // 149: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	19,  // 150: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	17,  // 151: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	70,  // 152: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	96,  // 153: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	96,  // 154: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	42,  // 155: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	43,  // 156: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	130, // 157: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	131, // 158: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	93,  // 159: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	75,  // 160: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	91,  // 161: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	77,  // 162: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	132, // 163: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	15,  // 164: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	106, // 165: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
+	64,  // 166: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	114, // 167: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	65,  // 168: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	65,  // 169: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	68,  // 170: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	114, // 171: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	112, // 172: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	66,  // 173: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	67,  // 174: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	114, // 175: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	114, // 176: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	5,   // 177: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 178: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	114, // 179: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	72,  // 180: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	63,  // 181: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	78,  // 182: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	82,  // 183: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	113, // 184: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	113, // 185: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	84,  // 186: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	74,  // 187: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	76,  // 188: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	72,  // 189: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	5,   // 190: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 191: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	73,  // 192: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	2,   // 193: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	113, // 194: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	74,  // 195: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	113, // 196: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	113, // 197: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	79,  // 198: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	76,  // 199: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	113, // 200: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	113, // 201: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	114, // 202: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	80,  // 203: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	79,  // 204: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	113, // 205: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	114, // 206: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	114, // 207: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	113, // 208: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	81,  // 209: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	113, // 210: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	113, // 211: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	113, // 212: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	114, // 213: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	83,  // 214: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 215: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	133, // 216: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
+	113, // 217: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	113, // 218: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	113, // 219: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	3,   // 220: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	71,  // 221: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	89,  // 222: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	90,  // 223: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	114, // 224: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	88,  // 225: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 226: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	133, // 227: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
+	1,   // 228: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
+	114, // 229: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	81,  // 230: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	113, // 231: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	91,  // 232: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	113, // 233: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	70,  // 234: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	70,  // 235: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	113, // 236: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	113, // 237: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	97,  // 238: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	113, // 239: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	98,  // 240: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	96,  // 241: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	96,  // 242: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	96,  // 243: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	102, // 244: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	103, // 245: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	104, // 246: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	6,   // 247: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	113, // 248: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	113, // 249: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	4,   // 250: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
+	106, // 251: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
+	106, // 252: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
+	6,   // 253: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
+	105, // 254: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
+	255, // [255:255] is the sub-list for method output_type
+	255, // [255:255] is the sub-list for method input_type
+	255, // [255:255] is the sub-list for extension type_name
+	255, // [255:255] is the sub-list for extension extendee
+	0,   // [0:255] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -11299,6 +11459,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 	}
 	file_fanout_catalog_v1_access_proto_init()
 	file_fanout_catalog_v1_budget_proto_init()
+	file_fanout_catalog_v1_cluster_proto_init()
 	file_fanout_catalog_v1_episode_proto_init()
 	file_fanout_catalog_v1_pull_proto_init()
 	file_fanout_catalog_v1_trust_proto_init()
@@ -11350,6 +11511,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_SetRecovery)(nil),
 		(*Change_TakeBack)(nil),
 		(*Change_RestoreAccess)(nil),
+		(*Change_NoteCluster)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[35].OneofWrappers = []any{}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[54].OneofWrappers = []any{
@@ -11366,6 +11528,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*SnapshotItem_FreezeBelow)(nil),
 		(*SnapshotItem_FrozenTag)(nil),
 		(*SnapshotItem_Episode)(nil),
+		(*SnapshotItem_Cluster)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[60].OneofWrappers = []any{
 		(*Gate_Approval)(nil),
@@ -11377,7 +11540,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_catalog_proto_rawDesc), len(file_fanout_catalog_v1_catalog_proto_rawDesc)),
-			NumEnums:      4,
+			NumEnums:      5,
 			NumMessages:   108,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -2739,7 +2739,9 @@ type SiteHealth struct {
 	CatchingUp bool `protobuf:"varint,191,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
 	// leftovers are the tags that the site has delivered, and no longer updates. Absent: the site belongs to
 	// headquarters, has no registry, or has an older agent.
-	Leftovers     *Leftovers `protobuf:"bytes,200,opt,name=leftovers,proto3" json:"leftovers,omitempty"`
+	Leftovers *Leftovers `protobuf:"bytes,200,opt,name=leftovers,proto3" json:"leftovers,omitempty"`
+	// has_clusters means that a cluster has reported to the site's group within the last seven days.
+	HasClusters   bool `protobuf:"varint,230,opt,name=has_clusters,json=hasClusters,proto3" json:"has_clusters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3206,6 +3208,13 @@ func (x *SiteHealth) GetLeftovers() *Leftovers {
 		return x.Leftovers
 	}
 	return nil
+}
+
+func (x *SiteHealth) GetHasClusters() bool {
+	if x != nil {
+		return x.HasClusters
+	}
+	return false
 }
 
 // Leftovers are tags that a site still serves, although its group no longer wants them. They are all tags of the
@@ -6601,7 +6610,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x15\n" +
-	"\x13_follows_successors\"\xfe\x15\n" +
+	"\x13_follows_successors\"\xa2\x16\n" +
 	"\n" +
 	"SiteHealth\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -6670,7 +6679,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x0fread_only_since\x18\xbe\x01 \x01(\v2\x1a.google.protobuf.TimestampR\rreadOnlySince\x12 \n" +
 	"\vcatching_up\x18\xbf\x01 \x01(\bR\n" +
 	"catchingUp\x128\n" +
-	"\tleftovers\x18\xc8\x01 \x01(\v2\x19.fanout.tree.v1.LeftoversR\tleftovers\"\xc9\x01\n" +
+	"\tleftovers\x18\xc8\x01 \x01(\v2\x19.fanout.tree.v1.LeftoversR\tleftovers\x12\"\n" +
+	"\fhas_clusters\x18\xe6\x01 \x01(\bR\vhasClusters\"\xc9\x01\n" +
 	"\tLeftovers\x12/\n" +
 	"\x04tags\x18\x01 \x03(\v2\x1b.fanout.tree.v1.LeftoverTagR\x04tags\x12\x1a\n" +
 	"\bunlisted\x18\x02 \x03(\tR\bunlisted\x124\n" +

@@ -17,6 +17,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/retention/expiry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/clusters"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/sharing"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
@@ -30,6 +31,7 @@ type SiteHandlers struct {
 	Checks       *diagnose.Doctor
 	Expiry       *expiry.Collector
 	Sharing      *sharing.Detector
+	Clusters     *clusters.Reports
 }
 
 // Doctor implements adminv1.AdminServiceServer. It needs no root, since it is needed most while there is none.

@@ -230,6 +230,7 @@ func (r *Health) Describe(pending *Tally, revision uint64, starting bool) *treev
 	h.PullNeedsLogin = r.Config.Registry.Auth.Enabled() && !r.Config.Registry.Auth.AnonymousPull
 	h.Pull = r.Pull()
 	h.Leftovers = r.Leftovers()
+	h.HasClusters = len(r.Node.Catalog().Clusters()) > 0
 	h.CatchingUp, h.ReadOnlySince = r.CatchingUp(), wording.Timestamp(state.ReadOnlySince)
 	r.Publisher.ReportWebhooks(h)
 	AddNames(h, r.Config)

@@ -1,0 +1,92 @@
+package running
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+)
+
+// The limits of reports.
+const (
+	MaxClusters = 64   // of a group
+	MaxImages   = 2000 // of a cluster
+	DefaultTTL  = 3 * time.Minute
+	MaxTTL      = time.Hour
+
+	maxName   = 512
+	maxReason = 160
+)
+
+var clusterName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
+
+// CheckCluster returns an error if a cluster can't have a name.
+func CheckCluster(name string) error {
+	if !clusterName.MatchString(name) {
+		return fmt.Errorf("%.80q is no name for a cluster: write up to 63 letters, digits, dots, hyphens and underscores", name)
+	}
+	return nil
+}
+
+// Image is an entry of a report.
+type Image struct {
+	Repository   string // as the cluster names it, without a host
+	Tag, Digest  string // one of them may be empty
+	State        string
+	Ready, Total uint32
+	Reason       string
+}
+
+// Reported is an entry as a reporter sends it.
+type Reported interface {
+	GetName() string
+	GetDigest() string
+	GetState() string
+	GetReady() uint32
+	GetTotal() uint32
+	GetReason() string
+}
+
+// ReadImage checks an entry of a report.
+func ReadImage(r Reported) (Image, error) {
+	name := r.GetName()
+	im := Image{
+		Digest: r.GetDigest(), State: r.GetState(), Ready: r.GetReady(), Total: r.GetTotal(), Reason: ShortText(r.GetReason()),
+	}
+	im.Repository, im.Tag = splitName(name)
+	switch {
+	case im.Repository == "" || len(name) > maxName || strings.Contains(name, "@"):
+		return Image{}, fmt.Errorf("%.80q is no name of an image: write [HOST/]REPOSITORY[:TAG]", name)
+	case im.State != Healthy && im.State != Starting && im.State != Failing:
+		return Image{}, fmt.Errorf("%q has the state %.20q: write healthy, starting or failing", name, im.State)
+	case im.Digest != "" && !digests.Valid(im.Digest):
+		return Image{}, fmt.Errorf("%q has the digest %.80q: write sha256: and 64 hexadecimal digits", name, im.Digest)
+	case im.Digest == "" && im.State == Healthy:
+		return Image{}, fmt.Errorf("%q is reported as healthy without a digest: a tag does not say which image runs, "+
+			"so add the digest", name)
+	}
+	return im, nil
+}
+
+// splitName reads the name of an image as container runtimes do, and drops its host.
+func splitName(name string) (repository, tag string) {
+	first, rest, hasSlash := strings.Cut(name, "/")
+	if hasSlash && (strings.ContainsAny(first, ".:") || first == "localhost") {
+		name = rest
+	}
+	repository, tag, hasTag := strings.Cut(name, ":")
+	if !hasTag {
+		tag = "latest"
+	}
+	return repository, tag
+}
+
+// ShortText returns the words of another program as one short line.
+func ShortText(text string) string {
+	words := strings.FieldsFunc(text, func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
+	return phrase.Clip(strings.Join(words, " "), maxReason)
+}

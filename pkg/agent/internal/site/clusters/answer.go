@@ -1,0 +1,165 @@
+package clusters
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"slices"
+	"time"
+
+	"github.com/secure-systems-lab/go-securesystemslib/dsse"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+// The limits of a request.
+const (
+	MaxSubjects = 2000
+	maxNonce    = 64
+	maxWait     = time.Hour
+)
+
+var errTooOld = errors.New("an agent on the route is too old to pass on what runs: upgrade it")
+
+// Ask asks this group or one below it how some images run, and verifies the answer. It sets the request's nonce.
+// Only the leader can ask.
+func (r *Reports) Ask(ctx context.Context, req *adminv1.RunningRequest) (*adminv1.RunningAnswer, error) {
+	req.Nonce = []byte(rand.Text())
+	resp, err := r.Answer(ctx, req)
+	if status.Code(err) == codes.Unimplemented {
+		return nil, errTooOld
+	}
+	if err != nil {
+		return nil, err
+	}
+	if r.Identity == nil {
+		return readAnswer(req, resp, nil)
+	}
+	return readAnswer(req, resp, r.Identity.VerifySigned)
+}
+
+// readAnswer checks that a response answers a request. verify is nil without TLS.
+func readAnswer(
+	req *adminv1.RunningRequest, resp *adminv1.RunningResponse,
+	verify func(message, signature []byte, certificates [][]byte) (identity.ID, error),
+) (*adminv1.RunningAnswer, error) {
+	if verify != nil {
+		id, err := verify(signedMessage(req, resp), resp.GetSignature(), resp.GetCertificates())
+		if err != nil {
+			return nil, fmt.Errorf("the answer has no valid signature: %w", err)
+		}
+		if id.Group != req.GetGroup() || id.Site == "" {
+			return nil, fmt.Errorf("%s has signed the answer of %s", id, req.GetGroup())
+		}
+	}
+	answer := &adminv1.RunningAnswer{}
+	if err := proto.Unmarshal(resp.GetAnswer(), answer); err != nil {
+		return nil, fmt.Errorf("the answer can't be read: %w", err)
+	}
+	answers := func(r *adminv1.RunningResult, s *adminv1.RunningSubject) bool { return proto.Equal(r.GetSubject(), s) }
+	if !slices.EqualFunc(answer.GetResults(), req.GetSubjects(), answers) {
+		return nil, errors.New("the answer is about other images than the question")
+	}
+	return answer, nil
+}
+
+func signedMessage(req *adminv1.RunningRequest, resp *adminv1.RunningResponse) []byte {
+	return dsse.PAE("application/vnd.fanout.running.v1", fmt.Appendf(nil, "%x %s", req.GetNonce(), resp.GetAnswer()))
+}
+
+// Answer answers a request about this group, or passes it on to a group below.
+func (r *Reports) Answer(ctx context.Context, req *adminv1.RunningRequest) (*adminv1.RunningResponse, error) {
+	if len(req.GetSubjects()) > MaxSubjects || len(req.GetNonce()) > maxNonce {
+		return nil, status.Errorf(codes.InvalidArgument, "a request has at most %d images, and a nonce of %d bytes", MaxSubjects, maxNonce)
+	}
+	if req.GetGroup() != r.Config.Group {
+		return r.Router.Group(req.GetGroup()).Running(peers.OnBehalf(ctx, "site "+r.Config.Site), req)
+	}
+	answer, err := r.awaitChange(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	resp := &adminv1.RunningResponse{}
+	resp.Answer, err = proto.Marshal(answer)
+	if err == nil && r.Identity != nil {
+		resp.Signature, resp.Certificates, err = r.Identity.Sign(signedMessage(req, resp))
+	}
+	return resp, err
+}
+
+// awaitChange returns the answer to a request when it differs from the known one, or when the request's time is over.
+func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) (*adminv1.RunningAnswer, error) {
+	end := time.Now().Add(min(req.GetWait().AsDuration(), maxWait))
+	for {
+		v := r.view()
+		answer, left := r.answer(v, req), time.Until(end)
+		if answer.GetSum() != req.GetKnown() || left <= 0 {
+			return answer, nil
+		}
+		select {
+		case <-v.changed:
+		case <-time.After(min(left, v.validFor)):
+		case <-ctx.Done():
+			return nil, status.FromContextError(ctx.Err()).Err()
+		}
+	}
+}
+
+func (r *Reports) answer(v view, req *adminv1.RunningRequest) *adminv1.RunningAnswer {
+	answer, sum := &adminv1.RunningAnswer{Silent: v.silent}, fnv.New64a()
+	for _, asked := range req.GetSubjects() {
+		result, s := &adminv1.RunningResult{Subject: asked}, r.subject(asked)
+		result.Running = running.Summarize(v.clusters, s)
+		if req.GetDetails() {
+			result.Details = running.Details(v.clusters, s)
+		}
+		answer.Results = append(answer.Results, result)
+		if s.RolledBack { // it may crash and start for weeks, and only its end is news
+			fmt.Fprintln(sum, result.Running != nil)
+		} else {
+			fmt.Fprintln(sum, result.Running.GetState())
+		}
+	}
+	answer.Sum = sum.Sum64()
+	return answer
+}
+
+// subject adds the other names and digests by which a cluster may know an image.
+func (r *Reports) subject(asked *adminv1.RunningSubject) running.Subject {
+	s := running.Subject{
+		Repository: asked.GetRepository(), Tag: asked.GetTag(), Digest: asked.GetDigest(), RolledBack: asked.GetRolledBack(),
+		LocalName: r.Names.Rules.Name(asked.GetRepository()), Digests: r.withPlatforms(asked.GetDigest()),
+	}
+	if s.RolledBack { // a platform that the release did not change is a part of the good image, too
+		good := r.withPlatforms(r.shown(r.Node.Catalog(), s.Repository, s.Tag))
+		s.Digests = slices.DeleteFunc(s.Digests, func(d string) bool { return slices.Contains(good, d) })
+	}
+	return s
+}
+
+// withPlatforms returns a digest and, if this site knows it as an index, the digests of its manifests.
+func (r *Reports) withPlatforms(digest string) []string {
+	if digest == "" {
+		return nil
+	}
+	all := []string{digest}
+	var index struct{ Manifests []struct{ Digest string } }
+	stored, err := r.Store.Manifest(digest)
+	if err != nil || json.Unmarshal(stored.Content, &index) != nil {
+		return all
+	}
+	for _, m := range index.Manifests {
+		all = append(all, m.Digest)
+	}
+	return all
+}

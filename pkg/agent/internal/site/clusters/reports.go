@@ -1,0 +1,186 @@
+// Package clusters takes the reports of a group's clusters at its leader, and tells the groups above how an image runs.
+// The rules are in internal/rules/running.
+package clusters
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/identity"
+)
+
+// storeEvery is how often a report goes into the raft log although it has the same images.
+const storeEvery = 6 * time.Hour
+
+// Reports has the last report of each cluster while this agent leads its group.
+type Reports struct {
+	Config   *config.Config
+	Env      *env.Env
+	Identity *identity.Source // nil without TLS
+	Node     *member.Member
+	Router   *route.Router
+	Store    naming.Store
+	Names    *naming.Names
+
+	mu      sync.Mutex
+	last    map[string]report
+	changed chan struct{} // closed by the next report; nil if nobody waits
+}
+
+type report struct {
+	images  []running.Image
+	catalog *catalog.Snapshot // when the report arrived
+	term    uint64            // another leader may have got a newer report after this term
+	expires time.Time         // by the monotonic clock
+}
+
+// Take replaces the last report of a cluster.
+func (r *Reports) Take(ctx context.Context, req *adminv1.ReportClusterRequest, actor string) error {
+	images, ttl, err := readReport(req)
+	if err != nil {
+		return err
+	}
+	if !r.Node.IsRoot() {
+		return status.Errorf(codes.Unavailable, "group %s has no leader now: repeat the report", r.Config.Group)
+	}
+	snap := r.Node.Catalog()
+	if snap.Level() < running.Level {
+		return status.Errorf(codes.FailedPrecondition, "group %s takes no reports yet: upgrade all its agents", r.Config.Group)
+	}
+	if err := r.store(ctx, snap, req.GetCluster(), images, actor); err != nil {
+		return err
+	}
+	taken := report{images: images, catalog: snap, term: r.Node.Term(), expires: time.Now().Add(ttl)}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.last == nil {
+		r.last = map[string]report{}
+	}
+	r.dropExpired(taken.term)
+	r.last[req.GetCluster()] = taken
+	if r.changed != nil {
+		close(r.changed)
+		r.changed = nil
+	}
+	return nil
+}
+
+func readReport(req *adminv1.ReportClusterRequest) (images []running.Image, ttl time.Duration, err error) {
+	if err := running.CheckCluster(req.GetCluster()); err != nil {
+		return nil, 0, status.Error(codes.InvalidArgument, err.Error())
+	}
+	ttl = cmp.Or(req.GetTtl().AsDuration(), running.DefaultTTL)
+	if ttl < 0 || ttl > running.MaxTTL {
+		return nil, 0, status.Errorf(codes.InvalidArgument, "a report can't count for %v: choose up to an hour, and repeat it", ttl)
+	}
+	if n := len(req.GetImages()); n > running.MaxImages {
+		return nil, 0, status.Errorf(codes.InvalidArgument, "cluster %s reports %d images, and the limit is %d: "+
+			"report parts of it under several names", req.GetCluster(), n, running.MaxImages)
+	}
+	for _, reported := range req.GetImages() {
+		im, err := running.ReadImage(reported)
+		if err != nil {
+			return nil, 0, status.Error(codes.InvalidArgument, err.Error())
+		}
+		images = append(images, im)
+	}
+	return images, ttl, nil
+}
+
+// store writes the images of a cluster to the raft log, unless they were written recently.
+func (r *Reports) store(ctx context.Context, snap *catalog.Snapshot, name string, images []running.Image, actor string) error {
+	now := r.Env.Believed()
+	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now)}
+	for _, im := range images {
+		if im.Digest != "" {
+			next.Images = append(next.Images, &catalogv1.ClusterImage{Repository: im.Repository, Digest: im.Digest})
+		}
+	}
+	slices.SortFunc(next.Images, compareImages)
+	next.Images = slices.CompactFunc(next.Images, sameImage)
+
+	for _, c := range snap.Clusters() {
+		isRecent := now.Sub(c.GetReportedAt().AsTime()).Abs() < storeEvery
+		if c.GetName() == name && isRecent && slices.EqualFunc(c.GetImages(), next.Images, sameImage) {
+			return nil
+		}
+	}
+	note := &catalogv1.NoteCluster{Cluster: next}
+	return r.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_NoteCluster{NoteCluster: note}})
+}
+
+func compareImages(a, b *catalogv1.ClusterImage) int {
+	return cmp.Or(cmp.Compare(a.GetRepository(), b.GetRepository()), cmp.Compare(a.GetDigest(), b.GetDigest()))
+}
+
+func sameImage(a, b *catalogv1.ClusterImage) bool { return compareImages(a, b) == 0 }
+
+// dropExpired forgets the reports that no longer count. r.mu must be held.
+func (r *Reports) dropExpired(term uint64) {
+	maps.DeleteFunc(r.last, func(_ string, x report) bool { return x.term != term || !time.Now().Before(x.expires) })
+}
+
+// view is what is known of all clusters at one moment.
+type view struct {
+	clusters []running.Cluster
+	silent   []string
+	changed  <-chan struct{}
+	validFor time.Duration // until the first report expires
+}
+
+func (r *Reports) view() view {
+	snap, term := r.Node.Catalog(), r.Node.Term()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.dropExpired(term)
+	if r.changed == nil {
+		r.changed = make(chan struct{})
+	}
+	v := view{changed: r.changed, validFor: running.MaxTTL}
+	for _, c := range snap.Clusters() {
+		last, isCurrent := r.last[c.GetName()]
+		if isCurrent {
+			v.validFor = min(v.validFor, time.Until(last.expires))
+		} else {
+			v.silent = append(v.silent, c.GetName())
+			last = report{images: unknownImages(c), catalog: snap}
+		}
+		shown := func(repository, tag string) string { return r.shown(last.catalog, repository, tag) }
+		v.clusters = append(v.clusters, running.Cluster{Name: c.GetName(), Images: last.images, Shown: shown})
+	}
+	return v
+}
+
+// unknownImages returns the images that a silent cluster has reported last.
+func unknownImages(c *catalogv1.Cluster) (images []running.Image) {
+	for _, im := range c.GetImages() {
+		images = append(images, running.Image{
+			Repository: im.GetRepository(), Digest: im.GetDigest(), State: running.Unknown, Reason: "its reporter is silent",
+		})
+	}
+	return images
+}
+
+func (r *Reports) shown(snap *catalog.Snapshot, repository, tag string) string {
+	rec, _ := snap.Get(catalog.Ref{Repository: repository, Tag: tag})
+	return catalog.ShownBy(rec, r.Config.Group)
+}
