@@ -2082,7 +2082,9 @@ type WhereRequest struct {
 	// reported asks for what sites have reported, without asking them again.
 	Reported bool `protobuf:"varint,3,opt,name=reported,proto3" json:"reported,omitempty"`
 	// group limits the answer to the sites of this group and of those below it. An older agent ignores it.
-	Group         string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
+	Group string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
+	// running asks for WhereResponse.running, unless reported is set.
+	Running       bool `protobuf:"varint,260,opt,name=running,proto3" json:"running,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2143,6 +2145,13 @@ func (x *WhereRequest) GetGroup() string {
 		return x.Group
 	}
 	return ""
+}
+
+func (x *WhereRequest) GetRunning() bool {
+	if x != nil {
+		return x.Running
+	}
+	return false
 }
 
 // WhereResponse is the status of one ref at every site.
@@ -14562,12 +14571,13 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\tread_only\x18\xbe\x01 \x01(\bR\breadOnly\x12 \n" +
 	"\vcatching_up\x18\xbf\x01 \x01(\bR\n" +
 	"catchingUp\x12\x19\n" +
-	"\astandby\x18\xb4\x01 \x01(\bR\astandby\"h\n" +
+	"\astandby\x18\xb4\x01 \x01(\bR\astandby\"\x83\x01\n" +
 	"\fWhereRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
 	"\breported\x18\x03 \x01(\bR\breported\x12\x14\n" +
-	"\x05group\x18\x04 \x01(\tR\x05group\"\xc2\x04\n" +
+	"\x05group\x18\x04 \x01(\tR\x05group\x12\x19\n" +
+	"\arunning\x18\x84\x02 \x01(\bR\arunning\"\xc2\x04\n" +
 	"\rWhereResponse\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x16\n" +
