@@ -173,6 +173,8 @@ type state struct {
 	episodes sorted.Set[*catalogv1.Episode] // by number
 	clusters []*catalogv1.Cluster           // by name; replaced, never modified
 
+	reporterTokens []*catalogv1.ReporterToken // oldest first; replaced, never modified
+
 	recovery *catalogv1.Recovery // nil: this group stores nothing about a restore; replaced, never modified
 
 	groupLevel uint32 // see Snapshot.Level
@@ -316,6 +318,8 @@ func (m *Machine) apply(change *catalogv1.Change, actor string) Result {
 		err = m.noteFreezes(k.NoteFreezes)
 	case *catalogv1.Change_NoteEpisodes:
 		err = m.noteEpisodes(k.NoteEpisodes)
+	case *catalogv1.Change_SetReporterToken:
+		err = m.setReporterToken(k.SetReporterToken)
 	case *catalogv1.Change_NoteCluster:
 		err = m.noteCluster(k.NoteCluster)
 	case *catalogv1.Change_AddFreezeException:

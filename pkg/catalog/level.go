@@ -68,6 +68,7 @@ func (s *Snapshot) Level() uint32 { return s.groupLevel }
 func (s *Snapshot) Portable() *Snapshot {
 	portable := *s
 	portable.groupLevel = 0
+	portable.reporterTokens = nil // a restore must not bring back a deleted one
 	portable.episodes, portable.clusters = newEpisodes(), nil
 	portable.freezesBelow, portable.frozenTags = nil, newFrozenTags() // the groups report their freezes again
 	return &portable

@@ -110,6 +110,9 @@ func (s *Snapshot) items(put func(*catalogv1.SnapshotItem)) {
 	for _, t := range s.frozenTags.Items() {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_FrozenTag{FrozenTag: t}})
 	}
+	for _, t := range s.reporterTokens {
+		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_ReporterToken{ReporterToken: t}})
+	}
 	for _, c := range s.clusters {
 		put(&catalogv1.SnapshotItem{Kind: &catalogv1.SnapshotItem_Cluster{Cluster: c}})
 	}
@@ -310,6 +313,8 @@ func (m *Machine) restore(item *catalogv1.SnapshotItem, first bool) error {
 		}
 	case *catalogv1.SnapshotItem_Episode:
 		m.episodes.Set(k.Episode)
+	case *catalogv1.SnapshotItem_ReporterToken:
+		m.reporterTokens = append(m.reporterTokens, k.ReporterToken)
 	case *catalogv1.SnapshotItem_Cluster:
 		m.clusters = append(m.clusters, k.Cluster)
 	case *catalogv1.SnapshotItem_ResyncSeen:

@@ -70,6 +70,7 @@ type Config struct {
 	Delta     string            `yaml:"delta"` // auto, always or never
 	TLS       TLS               `yaml:"tls"`
 	OIDC      OIDC              `yaml:"oidc"`
+	Reporter  Reporter          `yaml:"reporter"`
 	Authority Authority         `yaml:"authority"`
 	Trust     Trust             `yaml:"trust"`
 	Access    Access            `yaml:"access"`
@@ -110,6 +111,11 @@ type HTTP struct {
 	Hosts Names `yaml:"hosts"`
 	// HostsOnlyForPage lets health checks, metrics and webhooks answer under all names.
 	HostsOnlyForPage bool `yaml:"hostsOnlyForPage"`
+}
+
+// Reporter admits a reporter whose token was made by another tool, such as the Helm chart.
+type Reporter struct {
+	TokenFile string `yaml:"tokenFile"`
 }
 
 // KeyPair names the PEM files of a certificate and its key.

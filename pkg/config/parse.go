@@ -49,6 +49,7 @@ func Check(name string, data []byte, lookup func(string) (string, bool), read fu
 		{"http.tls.cert", c.HTTP.TLS.Cert},
 		{"http.tls.key", c.HTTP.TLS.Key},
 		{"webhook.secretFile", c.Webhook.SecretFile},
+		{"reporter.tokenFile", c.Reporter.TokenFile},
 	}
 	for _, n := range c.Notify {
 		files = append(files, named{"notify", n.URLFile}, named{"notify", n.SecretFile})

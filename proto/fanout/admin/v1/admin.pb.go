@@ -11882,7 +11882,10 @@ type CreateTokenRequest struct {
 	// share_hosts allows registry_hosts that other members of the group have, because a load balancer is in front of them.
 	ShareHosts bool `protobuf:"varint,8,opt,name=share_hosts,json=shareHosts,proto3" json:"share_hosts,omitempty"`
 	// standby asks for the token of a standby. Then group must be headquarters, or empty.
-	Standby       bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
+	Standby bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
+	// reporter asks a group to store the token of a reporter instead. Of the other fields, only group counts. It is this
+	// agent's group if it is empty.
+	Reporter      *v11.ReporterToken `protobuf:"bytes,240,opt,name=reporter,proto3" json:"reporter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11980,6 +11983,13 @@ func (x *CreateTokenRequest) GetStandby() bool {
 	return false
 }
 
+func (x *CreateTokenRequest) GetReporter() *v11.ReporterToken {
+	if x != nil {
+		return x.Reporter
+	}
+	return nil
+}
+
 // CreateTokenResponse has what the site needs besides the token.
 type CreateTokenResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -12055,7 +12065,10 @@ func (x *CreateTokenResponse) GetWarnings() []string {
 
 // TokensRequest is empty.
 type TokensRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group asks only for the reporters of this group. Empty: those of this agent's group, and at headquarters also the
+	// join tokens.
+	Group         string `protobuf:"bytes,240,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -12090,11 +12103,22 @@ func (*TokensRequest) Descriptor() ([]byte, []int) {
 	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
+func (x *TokensRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
 // TokensResponse lists tokens.
 type TokensResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// tokens by group and site.
-	Tokens        []*v11.JoinToken `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	Tokens []*v11.JoinToken `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	// reporters are the tokens of the reporters of group.
+	Reporters []*v11.ReporterToken `protobuf:"bytes,240,rep,name=reporters,proto3" json:"reporters,omitempty"`
+	// group is the one that has answered. Older agents leave it empty.
+	Group         string `protobuf:"bytes,241,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -12136,13 +12160,29 @@ func (x *TokensResponse) GetTokens() []*v11.JoinToken {
 	return nil
 }
 
+func (x *TokensResponse) GetReporters() []*v11.ReporterToken {
+	if x != nil {
+		return x.Reporters
+	}
+	return nil
+}
+
+func (x *TokensResponse) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
 // DeleteTokenRequest names a token.
 type DeleteTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// key is the public key of the token.
 	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// group is the group of its site.
-	Group         string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
+	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
+	// reporter means that the token is that of a reporter of the group.
+	Reporter      bool `protobuf:"varint,240,opt,name=reporter,proto3" json:"reporter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -12189,6 +12229,13 @@ func (x *DeleteTokenRequest) GetGroup() string {
 		return x.Group
 	}
 	return ""
+}
+
+func (x *DeleteTokenRequest) GetReporter() bool {
+	if x != nil {
+		return x.Reporter
+	}
+	return false
 }
 
 // DeleteTokenResponse is empty.
@@ -15348,7 +15395,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05sites\x18\x02 \x03(\tR\x05sites\x12\"\n" +
 	"\frepositories\x18\x03 \x03(\tR\frepositories\x12\x12\n" +
 	"\x04undo\x18\x04 \x01(\bR\x04undo\"\x12\n" +
-	"\x10TakeOverResponse\"\xc6\x02\n" +
+	"\x10TakeOverResponse\"\x85\x03\n" +
 	"\x12CreateTokenRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x10\n" +
@@ -15359,18 +15406,23 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x14certificate_lifetime\x18\a \x01(\v2\x19.google.protobuf.DurationR\x13certificateLifetime\x12\x1f\n" +
 	"\vshare_hosts\x18\b \x01(\bR\n" +
 	"shareHosts\x12\x19\n" +
-	"\astandby\x18\xb4\x01 \x01(\bR\astandby\"\xa5\x01\n" +
+	"\astandby\x18\xb4\x01 \x01(\bR\astandby\x12=\n" +
+	"\breporter\x18\xf0\x01 \x01(\v2 .fanout.catalog.v1.ReporterTokenR\breporter\"\xa5\x01\n" +
 	"\x13CreateTokenResponse\x122\n" +
 	"\x05token\x18\x01 \x01(\v2\x1c.fanout.catalog.v1.JoinTokenR\x05token\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses\x12 \n" +
 	"\vauthorities\x18\x03 \x03(\fR\vauthorities\x12\x1a\n" +
-	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"\x0f\n" +
-	"\rTokensRequest\"F\n" +
+	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"&\n" +
+	"\rTokensRequest\x12\x15\n" +
+	"\x05group\x18\xf0\x01 \x01(\tR\x05group\"\x9e\x01\n" +
 	"\x0eTokensResponse\x124\n" +
-	"\x06tokens\x18\x01 \x03(\v2\x1c.fanout.catalog.v1.JoinTokenR\x06tokens\"<\n" +
+	"\x06tokens\x18\x01 \x03(\v2\x1c.fanout.catalog.v1.JoinTokenR\x06tokens\x12?\n" +
+	"\treporters\x18\xf0\x01 \x03(\v2 .fanout.catalog.v1.ReporterTokenR\treporters\x12\x15\n" +
+	"\x05group\x18\xf1\x01 \x01(\tR\x05group\"Y\n" +
 	"\x12DeleteTokenRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\tR\x05group\"\x15\n" +
+	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1b\n" +
+	"\breporter\x18\xf0\x01 \x01(\bR\breporter\"\x15\n" +
 	"\x13DeleteTokenResponse\"\x10\n" +
 	"\x0eBudgetsRequest\"F\n" +
 	"\x0fBudgetsResponse\x123\n" +
@@ -15812,17 +15864,18 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*v11.Access)(nil),                // 211: fanout.catalog.v1.Access
 	(*v11.FreezeException)(nil),       // 212: fanout.catalog.v1.FreezeException
 	(*v11.PullAccount)(nil),           // 213: fanout.catalog.v1.PullAccount
-	(*v11.JoinToken)(nil),             // 214: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 215: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),           // 216: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),          // 217: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 218: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 219: fanout.transfer.v1.Priority
-	(*v1.RecoveryOrder)(nil),          // 220: fanout.tree.v1.RecoveryOrder
-	(*ReportClusterRequest)(nil),      // 221: fanout.admin.v1.ReportClusterRequest
-	(*RunningRequest)(nil),            // 222: fanout.admin.v1.RunningRequest
-	(*ReportClusterResponse)(nil),     // 223: fanout.admin.v1.ReportClusterResponse
-	(*RunningResponse)(nil),           // 224: fanout.admin.v1.RunningResponse
+	(*v11.ReporterToken)(nil),         // 214: fanout.catalog.v1.ReporterToken
+	(*v11.JoinToken)(nil),             // 215: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 216: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),           // 217: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),          // 218: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 219: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 220: fanout.transfer.v1.Priority
+	(*v1.RecoveryOrder)(nil),          // 221: fanout.tree.v1.RecoveryOrder
+	(*ReportClusterRequest)(nil),      // 222: fanout.admin.v1.ReportClusterRequest
+	(*RunningRequest)(nil),            // 223: fanout.admin.v1.RunningRequest
+	(*ReportClusterResponse)(nil),     // 224: fanout.admin.v1.ReportClusterResponse
+	(*RunningResponse)(nil),           // 225: fanout.admin.v1.RunningResponse
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
@@ -16002,186 +16055,188 @@ var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	213, // 174: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
 	184, // 175: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
 	184, // 176: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	214, // 177: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	214, // 178: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	215, // 179: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	215, // 180: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	203, // 181: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	149, // 182: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	216, // 183: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	211, // 184: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	151, // 185: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	154, // 186: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	160, // 187: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	117, // 188: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	121, // 189: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	126, // 190: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	157, // 191: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	154, // 192: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	217, // 193: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	217, // 194: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	215, // 195: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	215, // 196: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	218, // 197: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	218, // 198: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	186, // 199: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	166, // 200: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	31,  // 201: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	167, // 202: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	167, // 203: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	168, // 204: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	169, // 205: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	186, // 206: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	218, // 207: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	219, // 208: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	186, // 209: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	186, // 210: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	220, // 211: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
-	207, // 212: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	186, // 213: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	100, // 214: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	186, // 215: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	8,   // 216: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 217: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	17,  // 218: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	21,  // 219: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	24,  // 220: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	28,  // 221: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	164, // 222: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	146, // 223: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	155, // 224: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	157, // 225: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	148, // 226: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	152, // 227: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	160, // 228: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	162, // 229: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	32,  // 230: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	34,  // 231: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	36,  // 232: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	38,  // 233: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	40,  // 234: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	43,  // 235: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	47,  // 236: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	49,  // 237: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	51,  // 238: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	53,  // 239: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	57,  // 240: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	59,  // 241: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	63,  // 242: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	65,  // 243: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	67,  // 244: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	69,  // 245: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	73,  // 246: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	71,  // 247: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	75,  // 248: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	77,  // 249: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	79,  // 250: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	172, // 251: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
-	170, // 252: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
-	45,  // 253: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	97,  // 254: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	109, // 255: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	113, // 256: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	115, // 257: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	117, // 258: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	119, // 259: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	121, // 260: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	123, // 261: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	126, // 262: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	128, // 263: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	132, // 264: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	133, // 265: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	135, // 266: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	138, // 267: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	140, // 268: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	142, // 269: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	144, // 270: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	130, // 271: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	81,  // 272: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	83,  // 273: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	89,  // 274: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	91,  // 275: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	93,  // 276: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	106, // 277: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	104, // 278: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 279: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 280: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 281: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	221, // 282: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
-	222, // 283: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
-	10,  // 284: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 285: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	18,  // 286: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	22,  // 287: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	25,  // 288: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	29,  // 289: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	165, // 290: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	147, // 291: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	156, // 292: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	158, // 293: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	150, // 294: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	153, // 295: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	161, // 296: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	163, // 297: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	33,  // 298: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	35,  // 299: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	37,  // 300: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	39,  // 301: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	41,  // 302: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	44,  // 303: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	48,  // 304: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	50,  // 305: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	52,  // 306: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	54,  // 307: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	58,  // 308: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	60,  // 309: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	64,  // 310: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	66,  // 311: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	68,  // 312: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	70,  // 313: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	74,  // 314: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	72,  // 315: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	76,  // 316: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	78,  // 317: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	80,  // 318: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	173, // 319: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
-	171, // 320: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
-	46,  // 321: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	98,  // 322: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	110, // 323: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	114, // 324: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	116, // 325: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	118, // 326: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	120, // 327: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	122, // 328: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	124, // 329: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	127, // 330: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	129, // 331: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	137, // 332: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	134, // 333: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	136, // 334: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	139, // 335: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	141, // 336: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	143, // 337: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	145, // 338: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	131, // 339: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	82,  // 340: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	84,  // 341: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	90,  // 342: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	92,  // 343: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	94,  // 344: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	108, // 345: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	105, // 346: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 347: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 348: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 349: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	223, // 350: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
-	224, // 351: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
-	284, // [284:352] is the sub-list for method output_type
-	216, // [216:284] is the sub-list for method input_type
-	216, // [216:216] is the sub-list for extension type_name
-	216, // [216:216] is the sub-list for extension extendee
-	0,   // [0:216] is the sub-list for field type_name
+	214, // 177: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
+	215, // 178: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	215, // 179: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	214, // 180: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
+	216, // 181: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	216, // 182: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	203, // 183: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	149, // 184: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	217, // 185: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	211, // 186: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	151, // 187: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	154, // 188: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	160, // 189: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	117, // 190: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	121, // 191: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	126, // 192: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	157, // 193: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	154, // 194: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	218, // 195: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	218, // 196: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	216, // 197: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	216, // 198: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	219, // 199: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	219, // 200: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	186, // 201: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	166, // 202: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	31,  // 203: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	167, // 204: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	167, // 205: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	168, // 206: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	169, // 207: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	186, // 208: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	219, // 209: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	220, // 210: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	186, // 211: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	186, // 212: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	221, // 213: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
+	207, // 214: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	186, // 215: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	100, // 216: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	186, // 217: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	8,   // 218: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 219: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	17,  // 220: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	21,  // 221: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	24,  // 222: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	28,  // 223: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	164, // 224: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	146, // 225: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	155, // 226: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	157, // 227: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	148, // 228: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	152, // 229: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	160, // 230: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	162, // 231: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	32,  // 232: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	34,  // 233: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	36,  // 234: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	38,  // 235: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	40,  // 236: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	43,  // 237: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	47,  // 238: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	49,  // 239: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	51,  // 240: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	53,  // 241: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	57,  // 242: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	59,  // 243: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	63,  // 244: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	65,  // 245: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	67,  // 246: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	69,  // 247: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	73,  // 248: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	71,  // 249: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	75,  // 250: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	77,  // 251: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	79,  // 252: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	172, // 253: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	170, // 254: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
+	45,  // 255: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	97,  // 256: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	109, // 257: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	113, // 258: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	115, // 259: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	117, // 260: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	119, // 261: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	121, // 262: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	123, // 263: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	126, // 264: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	128, // 265: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	132, // 266: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	133, // 267: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	135, // 268: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	138, // 269: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	140, // 270: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	142, // 271: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	144, // 272: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	130, // 273: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	81,  // 274: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	83,  // 275: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	89,  // 276: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	91,  // 277: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	93,  // 278: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	106, // 279: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	104, // 280: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 281: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 282: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 283: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	222, // 284: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
+	223, // 285: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
+	10,  // 286: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 287: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	18,  // 288: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	22,  // 289: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	25,  // 290: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	29,  // 291: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	165, // 292: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	147, // 293: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	156, // 294: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	158, // 295: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	150, // 296: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	153, // 297: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	161, // 298: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	163, // 299: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	33,  // 300: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	35,  // 301: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	37,  // 302: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	39,  // 303: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	41,  // 304: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	44,  // 305: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	48,  // 306: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	50,  // 307: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	52,  // 308: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	54,  // 309: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	58,  // 310: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	60,  // 311: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	64,  // 312: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	66,  // 313: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	68,  // 314: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	70,  // 315: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	74,  // 316: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	72,  // 317: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	76,  // 318: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	78,  // 319: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	80,  // 320: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	173, // 321: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	171, // 322: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
+	46,  // 323: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	98,  // 324: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	110, // 325: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	114, // 326: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	116, // 327: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	118, // 328: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	120, // 329: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	122, // 330: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	124, // 331: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	127, // 332: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	129, // 333: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	137, // 334: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	134, // 335: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	136, // 336: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	139, // 337: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	141, // 338: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	143, // 339: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	145, // 340: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	131, // 341: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	82,  // 342: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	84,  // 343: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	90,  // 344: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	92,  // 345: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	94,  // 346: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	108, // 347: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	105, // 348: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 349: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 350: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 351: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	224, // 352: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
+	225, // 353: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
+	286, // [286:354] is the sub-list for method output_type
+	218, // [218:286] is the sub-list for method input_type
+	218, // [218:218] is the sub-list for extension type_name
+	218, // [218:218] is the sub-list for extension extendee
+	0,   // [0:218] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }

@@ -31,7 +31,9 @@ type ReportClusterRequest struct {
 	// images has at most 2,000 entries. If several have one digest, the worst state counts.
 	Images []*ReportedImage `protobuf:"bytes,2,rep,name=images,proto3" json:"images,omitempty"`
 	// ttl is how long the states count, up to an hour. Absent: three minutes.
-	Ttl           *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	Ttl *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	// retire says that the cluster will report no more, so the group forgets it. Then images must be empty.
+	Retire        bool `protobuf:"varint,240,opt,name=retire,proto3" json:"retire,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -85,6 +87,13 @@ func (x *ReportClusterRequest) GetTtl() *durationpb.Duration {
 		return x.Ttl
 	}
 	return nil
+}
+
+func (x *ReportClusterRequest) GetRetire() bool {
+	if x != nil {
+		return x.Retire
+	}
+	return false
 }
 
 // ReportedImage says how the workloads with an image run.
@@ -183,7 +192,9 @@ func (x *ReportedImage) GetReason() string {
 type ReportClusterResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group is the group for which the report counts.
-	Group         string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// dropped are the repositories that the cluster's last report had, and this one lacks.
+	Dropped       []string `protobuf:"bytes,240,rep,name=dropped,proto3" json:"dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -223,6 +234,13 @@ func (x *ReportClusterResponse) GetGroup() string {
 		return x.Group
 	}
 	return ""
+}
+
+func (x *ReportClusterResponse) GetDropped() []string {
+	if x != nil {
+		return x.Dropped
+	}
+	return nil
 }
 
 // RunningRequest asks how some images run.
@@ -585,20 +603,22 @@ var File_fanout_admin_v1_running_proto protoreflect.FileDescriptor
 
 const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\n" +
-	"\x1dfanout/admin/v1/running.proto\x12\x0ffanout.admin.v1\x1a\x1ffanout/catalog/v1/cluster.proto\x1a\x1egoogle/protobuf/duration.proto\"\x95\x01\n" +
+	"\x1dfanout/admin/v1/running.proto\x12\x0ffanout.admin.v1\x1a\x1ffanout/catalog/v1/cluster.proto\x1a\x1egoogle/protobuf/duration.proto\"\xae\x01\n" +
 	"\x14ReportClusterRequest\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x126\n" +
 	"\x06images\x18\x02 \x03(\v2\x1e.fanout.admin.v1.ReportedImageR\x06images\x12+\n" +
-	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"\x95\x01\n" +
+	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x17\n" +
+	"\x06retire\x18\xf0\x01 \x01(\bR\x06retire\"\x95\x01\n" +
 	"\rReportedImage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x14\n" +
 	"\x05state\x18\x03 \x01(\tR\x05state\x12\x14\n" +
 	"\x05ready\x18\x04 \x01(\rR\x05ready\x12\x14\n" +
 	"\x05total\x18\x05 \x01(\rR\x05total\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"-\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"H\n" +
 	"\x15ReportClusterResponse\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\tR\x05group\"\xd8\x01\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x19\n" +
+	"\adropped\x18\xf0\x01 \x03(\tR\adropped\"\xd8\x01\n" +
 	"\x0eRunningRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12;\n" +
 	"\bsubjects\x18\x02 \x03(\v2\x1f.fanout.admin.v1.RunningSubjectR\bsubjects\x12\x14\n" +

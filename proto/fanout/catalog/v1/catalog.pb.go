@@ -2586,6 +2586,7 @@ type Change struct {
 	//	*Change_TakeBack
 	//	*Change_RestoreAccess
 	//	*Change_NoteCluster
+	//	*Change_SetReporterToken
 	Kind          isChange_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3042,6 +3043,15 @@ func (x *Change) GetNoteCluster() *NoteCluster {
 	return nil
 }
 
+func (x *Change) GetSetReporterToken() *SetReporterToken {
+	if x != nil {
+		if x, ok := x.Kind.(*Change_SetReporterToken); ok {
+			return x.SetReporterToken
+		}
+	}
+	return nil
+}
+
 type isChange_Kind interface {
 	isChange_Kind()
 }
@@ -3277,6 +3287,11 @@ type Change_NoteCluster struct {
 	NoteCluster *NoteCluster `protobuf:"bytes,180,opt,name=note_cluster,json=noteCluster,proto3,oneof"`
 }
 
+type Change_SetReporterToken struct {
+	// set_reporter_token needs feature level 10.
+	SetReporterToken *SetReporterToken `protobuf:"bytes,240,opt,name=set_reporter_token,json=setReporterToken,proto3,oneof"`
+}
+
 func (*Change_Found) isChange_Kind() {}
 
 func (*Change_Publish) isChange_Kind() {}
@@ -3368,6 +3383,8 @@ func (*Change_TakeBack) isChange_Kind() {}
 func (*Change_RestoreAccess) isChange_Kind() {}
 
 func (*Change_NoteCluster) isChange_Kind() {}
+
+func (*Change_SetReporterToken) isChange_Kind() {}
 
 // ApplySettings changes settings of several kinds in one step. It is refused as a whole if one of its changes is
 // refused, or if the settings are no longer those that its author has read.
@@ -5466,6 +5483,7 @@ type SnapshotItem struct {
 	//	*SnapshotItem_FrozenTag
 	//	*SnapshotItem_Episode
 	//	*SnapshotItem_Cluster
+	//	*SnapshotItem_ReporterToken
 	Kind          isSnapshotItem_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5634,6 +5652,15 @@ func (x *SnapshotItem) GetCluster() *Cluster {
 	return nil
 }
 
+func (x *SnapshotItem) GetReporterToken() *ReporterToken {
+	if x != nil {
+		if x, ok := x.Kind.(*SnapshotItem_ReporterToken); ok {
+			return x.ReporterToken
+		}
+	}
+	return nil
+}
+
 type isSnapshotItem_Kind interface {
 	isSnapshotItem_Kind()
 }
@@ -5708,6 +5735,11 @@ type SnapshotItem_Cluster struct {
 	Cluster *Cluster `protobuf:"bytes,50,opt,name=cluster,proto3,oneof"`
 }
 
+type SnapshotItem_ReporterToken struct {
+	// reporter_token is a token of this group. Feature level 10.
+	ReporterToken *ReporterToken `protobuf:"bytes,240,opt,name=reporter_token,json=reporterToken,proto3,oneof"`
+}
+
 func (*SnapshotItem_Header) isSnapshotItem_Kind() {}
 
 func (*SnapshotItem_Record) isSnapshotItem_Kind() {}
@@ -5735,6 +5767,8 @@ func (*SnapshotItem_FrozenTag) isSnapshotItem_Kind() {}
 func (*SnapshotItem_Episode) isSnapshotItem_Kind() {}
 
 func (*SnapshotItem_Cluster) isSnapshotItem_Kind() {}
+
+func (*SnapshotItem_ReporterToken) isSnapshotItem_Kind() {}
 
 // SnapshotHeader contains the single values of the state.
 type SnapshotHeader struct {
@@ -10366,7 +10400,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05level\x18\x04 \x01(\rR\x05level\x12!\n" +
 	"\ftime_doubted\x18\x05 \x01(\bR\vtimeDoubted\x12\x1a\n" +
 	"\bchecksum\x18\n" +
-	" \x01(\tR\bchecksum\"\xdc\x18\n" +
+	" \x01(\tR\bchecksum\"\xb2\x19\n" +
 	"\x06Change\x120\n" +
 	"\x05found\x18\x01 \x01(\v2\x18.fanout.catalog.v1.FoundH\x00R\x05found\x126\n" +
 	"\apublish\x18\x02 \x01(\v2\x1a.fanout.catalog.v1.PublishH\x00R\apublish\x12<\n" +
@@ -10418,7 +10452,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\fset_recovery\x18\x96\x01 \x01(\v2\x1e.fanout.catalog.v1.SetRecoveryH\x00R\vsetRecovery\x12;\n" +
 	"\ttake_back\x18\x97\x01 \x01(\v2\x1b.fanout.catalog.v1.TakeBackH\x00R\btakeBack\x12J\n" +
 	"\x0erestore_access\x18\xaa\x01 \x01(\v2 .fanout.catalog.v1.RestoreAccessH\x00R\rrestoreAccess\x12D\n" +
-	"\fnote_cluster\x18\xb4\x01 \x01(\v2\x1e.fanout.catalog.v1.NoteClusterH\x00R\vnoteClusterB\x06\n" +
+	"\fnote_cluster\x18\xb4\x01 \x01(\v2\x1e.fanout.catalog.v1.NoteClusterH\x00R\vnoteCluster\x12T\n" +
+	"\x12set_reporter_token\x18\xf0\x01 \x01(\v2#.fanout.catalog.v1.SetReporterTokenH\x00R\x10setReporterTokenB\x06\n" +
 	"\x04kind\"\xbf\x01\n" +
 	"\rApplySettings\x123\n" +
 	"\achanges\x18\x01 \x03(\v2\x19.fanout.catalog.v1.ChangeR\achanges\x12%\n" +
@@ -10588,7 +10623,7 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x06freeze\x18\v \x01(\v2\x19.fanout.catalog.v1.FreezeR\x06freeze\x127\n" +
 	"\breleased\x18\x14 \x03(\v2\x1b.fanout.catalog.v1.ReleasedR\breleased\x12!\n" +
 	"\fpruned_early\x18( \x01(\x04R\vprunedEarly\x128\n" +
-	"\brecovery\x18\x96\x01 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\"\xd0\x06\n" +
+	"\brecovery\x18\x96\x01 \x01(\v2\x1b.fanout.catalog.v1.RecoveryR\brecovery\"\x9c\a\n" +
 	"\fSnapshotItem\x12;\n" +
 	"\x06header\x18\x01 \x01(\v2!.fanout.catalog.v1.SnapshotHeaderH\x00R\x06header\x123\n" +
 	"\x06record\x18\x02 \x01(\v2\x19.fanout.catalog.v1.RecordH\x00R\x06record\x123\n" +
@@ -10605,7 +10640,8 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\n" +
 	"frozen_tag\x18\x1f \x01(\v2\x1c.fanout.catalog.v1.FrozenTagH\x00R\tfrozenTag\x126\n" +
 	"\aepisode\x18( \x01(\v2\x1a.fanout.catalog.v1.EpisodeH\x00R\aepisode\x126\n" +
-	"\acluster\x182 \x01(\v2\x1a.fanout.catalog.v1.ClusterH\x00R\aclusterB\x06\n" +
+	"\acluster\x182 \x01(\v2\x1a.fanout.catalog.v1.ClusterH\x00R\acluster\x12J\n" +
+	"\x0ereporter_token\x18\xf0\x01 \x01(\v2 .fanout.catalog.v1.ReporterTokenH\x00R\rreporterTokenB\x06\n" +
 	"\x04kind\"\xfd\n" +
 	"\n" +
 	"\x0eSnapshotHeader\x12\x16\n" +
@@ -11182,12 +11218,14 @@ var file_fanout_catalog_v1_catalog_proto_goTypes = []any{
 	(*NoteEpisodes)(nil),          // 125: fanout.catalog.v1.NoteEpisodes
 	(*RestoreAccess)(nil),         // 126: fanout.catalog.v1.RestoreAccess
 	(*NoteCluster)(nil),           // 127: fanout.catalog.v1.NoteCluster
-	(*Episode)(nil),               // 128: fanout.catalog.v1.Episode
-	(*Cluster)(nil),               // 129: fanout.catalog.v1.Cluster
-	(*Access)(nil),                // 130: fanout.catalog.v1.Access
-	(*JoinToken)(nil),             // 131: fanout.catalog.v1.JoinToken
-	(*RateOverride)(nil),          // 132: fanout.catalog.v1.RateOverride
-	(*Running)(nil),               // 133: fanout.catalog.v1.Running
+	(*SetReporterToken)(nil),      // 128: fanout.catalog.v1.SetReporterToken
+	(*Episode)(nil),               // 129: fanout.catalog.v1.Episode
+	(*Cluster)(nil),               // 130: fanout.catalog.v1.Cluster
+	(*ReporterToken)(nil),         // 131: fanout.catalog.v1.ReporterToken
+	(*Access)(nil),                // 132: fanout.catalog.v1.Access
+	(*JoinToken)(nil),             // 133: fanout.catalog.v1.JoinToken
+	(*RateOverride)(nil),          // 134: fanout.catalog.v1.RateOverride
+	(*Running)(nil),               // 135: fanout.catalog.v1.Running
 }
 var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	5,   // 0: fanout.catalog.v1.Record.target:type_name -> fanout.catalog.v1.Descriptor
@@ -11284,172 +11322,174 @@ var file_fanout_catalog_v1_catalog_proto_depIdxs = []int32{
 	108, // 91: fanout.catalog.v1.Change.take_back:type_name -> fanout.catalog.v1.TakeBack
 	126, // 92: fanout.catalog.v1.Change.restore_access:type_name -> fanout.catalog.v1.RestoreAccess
 	127, // 93: fanout.catalog.v1.Change.note_cluster:type_name -> fanout.catalog.v1.NoteCluster
-	31,  // 94: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
-	70,  // 95: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
-	34,  // 96: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
-	6,   // 97: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
-	5,   // 98: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 99: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
-	113, // 100: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
-	113, // 101: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
-	38,  // 102: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
-	113, // 103: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	5,   // 104: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
-	105, // 105: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
-	6,   // 106: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
-	9,   // 107: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
-	10,  // 108: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	17,  // 109: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
-	15,  // 110: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
-	102, // 111: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	9,   // 112: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
-	17,  // 113: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
-	9,   // 114: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
-	17,  // 115: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
-	18,  // 116: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
-	19,  // 117: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
-	28,  // 118: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
-	5,   // 119: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
-	113, // 120: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
-	113, // 121: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
-	113, // 122: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
-	50,  // 123: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
-	113, // 124: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
-	6,   // 125: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
-	28,  // 126: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
-	10,  // 127: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	71,  // 128: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
-	70,  // 129: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
-	96,  // 130: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
-	75,  // 131: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
-	106, // 132: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
-	60,  // 133: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
-	6,   // 134: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
-	18,  // 135: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
-	28,  // 136: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
-	62,  // 137: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
-	61,  // 138: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
-	50,  // 139: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
-	53,  // 140: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
-	71,  // 141: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
-	91,  // 142: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	96,  // 143: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
-	102, // 144: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
-	128, // 145: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
-	129, // 146: fanout.catalog.v1.SnapshotItem.cluster:type_name -> fanout.catalog.v1.Cluster
-	9,   // 147: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
-	10,  // 148: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	113, // 149: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
-	19,  // 150: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
-	17,  // 151: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
-	70,  // 152: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
-	96,  // 153: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
-	96,  // 154: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
-	42,  // 155: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	43,  // 156: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
-	130, // 157: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
-	131, // 158: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
-	93,  // 159: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
-	75,  // 160: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
-	91,  // 161: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
-	77,  // 162: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
-	132, // 163: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	15,  // 164: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
-	106, // 165: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
-	64,  // 166: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
-	114, // 167: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
-	65,  // 168: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
-	65,  // 169: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
-	68,  // 170: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
-	114, // 171: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
-	112, // 172: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
-	66,  // 173: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
-	67,  // 174: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
-	114, // 175: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
-	114, // 176: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
-	5,   // 177: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 178: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
-	114, // 179: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
-	72,  // 180: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
-	63,  // 181: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
-	78,  // 182: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
-	82,  // 183: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
-	113, // 184: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
-	113, // 185: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
-	84,  // 186: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
-	74,  // 187: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
-	76,  // 188: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
-	72,  // 189: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
-	5,   // 190: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
-	5,   // 191: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
-	73,  // 192: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
-	2,   // 193: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
-	113, // 194: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
-	74,  // 195: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
-	113, // 196: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
-	113, // 197: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
-	79,  // 198: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
-	76,  // 199: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
-	113, // 200: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
-	113, // 201: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
-	114, // 202: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
-	80,  // 203: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
-	79,  // 204: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
-	113, // 205: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
-	114, // 206: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
-	114, // 207: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
-	113, // 208: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
-	81,  // 209: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
-	113, // 210: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
-	113, // 211: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
-	113, // 212: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
-	114, // 213: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
-	83,  // 214: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
-	0,   // 215: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	133, // 216: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
-	113, // 217: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
-	113, // 218: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
-	113, // 219: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
-	3,   // 220: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
-	71,  // 221: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
-	89,  // 222: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
-	90,  // 223: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
-	114, // 224: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
-	88,  // 225: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
-	0,   // 226: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
-	133, // 227: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
-	1,   // 228: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
-	114, // 229: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
-	81,  // 230: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
-	113, // 231: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
-	91,  // 232: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
-	113, // 233: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
-	70,  // 234: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
-	70,  // 235: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
-	113, // 236: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
-	113, // 237: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
-	97,  // 238: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
-	113, // 239: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
-	98,  // 240: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
-	96,  // 241: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
-	96,  // 242: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
-	96,  // 243: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
-	102, // 244: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
-	103, // 245: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
-	104, // 246: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
-	6,   // 247: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
-	113, // 248: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
-	113, // 249: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
-	4,   // 250: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
-	106, // 251: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
-	106, // 252: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
-	6,   // 253: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
-	105, // 254: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
-	255, // [255:255] is the sub-list for method output_type
-	255, // [255:255] is the sub-list for method input_type
-	255, // [255:255] is the sub-list for extension type_name
-	255, // [255:255] is the sub-list for extension extendee
-	0,   // [0:255] is the sub-list for field type_name
+	128, // 94: fanout.catalog.v1.Change.set_reporter_token:type_name -> fanout.catalog.v1.SetReporterToken
+	31,  // 95: fanout.catalog.v1.ApplySettings.changes:type_name -> fanout.catalog.v1.Change
+	70,  // 96: fanout.catalog.v1.ApplySettings.policies:type_name -> fanout.catalog.v1.Policy
+	34,  // 97: fanout.catalog.v1.ReplaceRecords.records:type_name -> fanout.catalog.v1.ReplaceRecord
+	6,   // 98: fanout.catalog.v1.ReplaceRecord.record:type_name -> fanout.catalog.v1.Record
+	5,   // 99: fanout.catalog.v1.Publish.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 100: fanout.catalog.v1.Publish.referrers:type_name -> fanout.catalog.v1.Descriptor
+	113, // 101: fanout.catalog.v1.Publish.pushed_at:type_name -> google.protobuf.Timestamp
+	113, // 102: fanout.catalog.v1.Publish.ordered_at:type_name -> google.protobuf.Timestamp
+	38,  // 103: fanout.catalog.v1.Publish.pin:type_name -> fanout.catalog.v1.Pin
+	113, // 104: fanout.catalog.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	5,   // 105: fanout.catalog.v1.Unpublish.target:type_name -> fanout.catalog.v1.Descriptor
+	105, // 106: fanout.catalog.v1.Unpublish.decided:type_name -> fanout.catalog.v1.Decision
+	6,   // 107: fanout.catalog.v1.Import.records:type_name -> fanout.catalog.v1.Record
+	9,   // 108: fanout.catalog.v1.Import.position:type_name -> fanout.catalog.v1.Position
+	10,  // 109: fanout.catalog.v1.Import.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	17,  // 110: fanout.catalog.v1.Import.demand:type_name -> fanout.catalog.v1.Scope
+	15,  // 111: fanout.catalog.v1.Import.partial:type_name -> fanout.catalog.v1.Partial
+	102, // 112: fanout.catalog.v1.Import.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	9,   // 113: fanout.catalog.v1.ResyncProgress.position:type_name -> fanout.catalog.v1.Position
+	17,  // 114: fanout.catalog.v1.ResyncProgress.demand:type_name -> fanout.catalog.v1.Scope
+	9,   // 115: fanout.catalog.v1.Served.position:type_name -> fanout.catalog.v1.Position
+	17,  // 116: fanout.catalog.v1.Served.demand:type_name -> fanout.catalog.v1.Scope
+	18,  // 117: fanout.catalog.v1.SetMember.member:type_name -> fanout.catalog.v1.Member
+	19,  // 118: fanout.catalog.v1.SetSettings.settings:type_name -> fanout.catalog.v1.GroupSettings
+	28,  // 119: fanout.catalog.v1.SetGroup.group:type_name -> fanout.catalog.v1.Group
+	5,   // 120: fanout.catalog.v1.Conflict.target:type_name -> fanout.catalog.v1.Descriptor
+	113, // 121: fanout.catalog.v1.Conflict.pushed_at:type_name -> google.protobuf.Timestamp
+	113, // 122: fanout.catalog.v1.Conflict.noted_at:type_name -> google.protobuf.Timestamp
+	113, // 123: fanout.catalog.v1.Conflict.winner_pushed_at:type_name -> google.protobuf.Timestamp
+	50,  // 124: fanout.catalog.v1.NoteConflict.conflict:type_name -> fanout.catalog.v1.Conflict
+	113, // 125: fanout.catalog.v1.Deletion.noted_at:type_name -> google.protobuf.Timestamp
+	6,   // 126: fanout.catalog.v1.RestoreCatalog.records:type_name -> fanout.catalog.v1.Record
+	28,  // 127: fanout.catalog.v1.RestoreCatalog.groups:type_name -> fanout.catalog.v1.Group
+	10,  // 128: fanout.catalog.v1.RestoreCatalog.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	71,  // 129: fanout.catalog.v1.RestoreCatalog.rollouts:type_name -> fanout.catalog.v1.Rollout
+	70,  // 130: fanout.catalog.v1.RestoreCatalog.policies:type_name -> fanout.catalog.v1.Policy
+	96,  // 131: fanout.catalog.v1.RestoreCatalog.freeze:type_name -> fanout.catalog.v1.Freeze
+	75,  // 132: fanout.catalog.v1.RestoreCatalog.released:type_name -> fanout.catalog.v1.Released
+	106, // 133: fanout.catalog.v1.RestoreCatalog.recovery:type_name -> fanout.catalog.v1.Recovery
+	60,  // 134: fanout.catalog.v1.SnapshotItem.header:type_name -> fanout.catalog.v1.SnapshotHeader
+	6,   // 135: fanout.catalog.v1.SnapshotItem.record:type_name -> fanout.catalog.v1.Record
+	18,  // 136: fanout.catalog.v1.SnapshotItem.member:type_name -> fanout.catalog.v1.Member
+	28,  // 137: fanout.catalog.v1.SnapshotItem.group:type_name -> fanout.catalog.v1.Group
+	62,  // 138: fanout.catalog.v1.SnapshotItem.trailer:type_name -> fanout.catalog.v1.SnapshotTrailer
+	61,  // 139: fanout.catalog.v1.SnapshotItem.resync_seen:type_name -> fanout.catalog.v1.ResyncSeen
+	50,  // 140: fanout.catalog.v1.SnapshotItem.conflict:type_name -> fanout.catalog.v1.Conflict
+	53,  // 141: fanout.catalog.v1.SnapshotItem.deletion:type_name -> fanout.catalog.v1.Deletion
+	71,  // 142: fanout.catalog.v1.SnapshotItem.rollout:type_name -> fanout.catalog.v1.Rollout
+	91,  // 143: fanout.catalog.v1.SnapshotItem.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	96,  // 144: fanout.catalog.v1.SnapshotItem.freeze_below:type_name -> fanout.catalog.v1.Freeze
+	102, // 145: fanout.catalog.v1.SnapshotItem.frozen_tag:type_name -> fanout.catalog.v1.FrozenTag
+	129, // 146: fanout.catalog.v1.SnapshotItem.episode:type_name -> fanout.catalog.v1.Episode
+	130, // 147: fanout.catalog.v1.SnapshotItem.cluster:type_name -> fanout.catalog.v1.Cluster
+	131, // 148: fanout.catalog.v1.SnapshotItem.reporter_token:type_name -> fanout.catalog.v1.ReporterToken
+	9,   // 149: fanout.catalog.v1.SnapshotHeader.position:type_name -> fanout.catalog.v1.Position
+	10,  // 150: fanout.catalog.v1.SnapshotHeader.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	113, // 151: fanout.catalog.v1.SnapshotHeader.clock:type_name -> google.protobuf.Timestamp
+	19,  // 152: fanout.catalog.v1.SnapshotHeader.settings:type_name -> fanout.catalog.v1.GroupSettings
+	17,  // 153: fanout.catalog.v1.SnapshotHeader.demand:type_name -> fanout.catalog.v1.Scope
+	70,  // 154: fanout.catalog.v1.SnapshotHeader.policies:type_name -> fanout.catalog.v1.Policy
+	96,  // 155: fanout.catalog.v1.SnapshotHeader.freeze:type_name -> fanout.catalog.v1.Freeze
+	96,  // 156: fanout.catalog.v1.SnapshotHeader.freezes_above:type_name -> fanout.catalog.v1.Freeze
+	42,  // 157: fanout.catalog.v1.SnapshotHeader.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	43,  // 158: fanout.catalog.v1.SnapshotHeader.served:type_name -> fanout.catalog.v1.Served
+	132, // 159: fanout.catalog.v1.SnapshotHeader.access:type_name -> fanout.catalog.v1.Access
+	133, // 160: fanout.catalog.v1.SnapshotHeader.tokens:type_name -> fanout.catalog.v1.JoinToken
+	93,  // 161: fanout.catalog.v1.SnapshotHeader.plans:type_name -> fanout.catalog.v1.StoredPlan
+	75,  // 162: fanout.catalog.v1.SnapshotHeader.released:type_name -> fanout.catalog.v1.Released
+	91,  // 163: fanout.catalog.v1.SnapshotHeader.archived:type_name -> fanout.catalog.v1.ArchivedRollout
+	77,  // 164: fanout.catalog.v1.SnapshotHeader.undone:type_name -> fanout.catalog.v1.UndoneImage
+	134, // 165: fanout.catalog.v1.SnapshotHeader.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	15,  // 166: fanout.catalog.v1.SnapshotHeader.partial:type_name -> fanout.catalog.v1.Partial
+	106, // 167: fanout.catalog.v1.SnapshotHeader.recovery:type_name -> fanout.catalog.v1.Recovery
+	64,  // 168: fanout.catalog.v1.Plan.waves:type_name -> fanout.catalog.v1.Wave
+	114, // 169: fanout.catalog.v1.Wave.soak:type_name -> google.protobuf.Duration
+	65,  // 170: fanout.catalog.v1.Wave.before:type_name -> fanout.catalog.v1.Gate
+	65,  // 171: fanout.catalog.v1.Wave.after:type_name -> fanout.catalog.v1.Gate
+	68,  // 172: fanout.catalog.v1.Wave.window:type_name -> fanout.catalog.v1.Window
+	114, // 173: fanout.catalog.v1.Wave.deadline:type_name -> google.protobuf.Duration
+	112, // 174: fanout.catalog.v1.Wave.match_labels:type_name -> fanout.catalog.v1.Wave.MatchLabelsEntry
+	66,  // 175: fanout.catalog.v1.Gate.approval:type_name -> fanout.catalog.v1.Approval
+	67,  // 176: fanout.catalog.v1.Gate.check:type_name -> fanout.catalog.v1.Check
+	114, // 177: fanout.catalog.v1.Check.interval:type_name -> google.protobuf.Duration
+	114, // 178: fanout.catalog.v1.Check.timeout:type_name -> google.protobuf.Duration
+	5,   // 179: fanout.catalog.v1.Release.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 180: fanout.catalog.v1.Release.referrers:type_name -> fanout.catalog.v1.Descriptor
+	114, // 181: fanout.catalog.v1.Policy.max_freeze:type_name -> google.protobuf.Duration
+	72,  // 182: fanout.catalog.v1.Rollout.items:type_name -> fanout.catalog.v1.RolloutItem
+	63,  // 183: fanout.catalog.v1.Rollout.plan:type_name -> fanout.catalog.v1.Plan
+	78,  // 184: fanout.catalog.v1.Rollout.waves:type_name -> fanout.catalog.v1.RolloutWave
+	82,  // 185: fanout.catalog.v1.Rollout.groups:type_name -> fanout.catalog.v1.RolloutGroup
+	113, // 186: fanout.catalog.v1.Rollout.started:type_name -> google.protobuf.Timestamp
+	113, // 187: fanout.catalog.v1.Rollout.ended:type_name -> google.protobuf.Timestamp
+	84,  // 188: fanout.catalog.v1.Rollout.steps:type_name -> fanout.catalog.v1.RolloutStep
+	74,  // 189: fanout.catalog.v1.Rollout.release:type_name -> fanout.catalog.v1.ReleaseFile
+	76,  // 190: fanout.catalog.v1.Rollout.undone:type_name -> fanout.catalog.v1.Undone
+	72,  // 191: fanout.catalog.v1.Rollout.unchanged:type_name -> fanout.catalog.v1.RolloutItem
+	5,   // 192: fanout.catalog.v1.RolloutItem.target:type_name -> fanout.catalog.v1.Descriptor
+	5,   // 193: fanout.catalog.v1.RolloutItem.referrers:type_name -> fanout.catalog.v1.Descriptor
+	73,  // 194: fanout.catalog.v1.RolloutItem.cover:type_name -> fanout.catalog.v1.Cover
+	2,   // 195: fanout.catalog.v1.Cover.kind:type_name -> fanout.catalog.v1.Cover.Kind
+	113, // 196: fanout.catalog.v1.Cover.taken_at:type_name -> google.protobuf.Timestamp
+	74,  // 197: fanout.catalog.v1.Released.release:type_name -> fanout.catalog.v1.ReleaseFile
+	113, // 198: fanout.catalog.v1.Released.at:type_name -> google.protobuf.Timestamp
+	113, // 199: fanout.catalog.v1.Undone.at:type_name -> google.protobuf.Timestamp
+	79,  // 200: fanout.catalog.v1.Undone.frozen:type_name -> fanout.catalog.v1.Exception
+	76,  // 201: fanout.catalog.v1.UndoneImage.undone:type_name -> fanout.catalog.v1.Undone
+	113, // 202: fanout.catalog.v1.RolloutWave.opened:type_name -> google.protobuf.Timestamp
+	113, // 203: fanout.catalog.v1.RolloutWave.closed:type_name -> google.protobuf.Timestamp
+	114, // 204: fanout.catalog.v1.RolloutWave.soaked:type_name -> google.protobuf.Duration
+	80,  // 205: fanout.catalog.v1.RolloutWave.gates:type_name -> fanout.catalog.v1.RolloutGate
+	79,  // 206: fanout.catalog.v1.RolloutWave.exceptions:type_name -> fanout.catalog.v1.Exception
+	113, // 207: fanout.catalog.v1.Exception.at:type_name -> google.protobuf.Timestamp
+	114, // 208: fanout.catalog.v1.RolloutGate.took:type_name -> google.protobuf.Duration
+	114, // 209: fanout.catalog.v1.RolloutGate.waited:type_name -> google.protobuf.Duration
+	113, // 210: fanout.catalog.v1.RolloutGate.at:type_name -> google.protobuf.Timestamp
+	81,  // 211: fanout.catalog.v1.RolloutGate.answers:type_name -> fanout.catalog.v1.GateAnswer
+	113, // 212: fanout.catalog.v1.GateAnswer.at:type_name -> google.protobuf.Timestamp
+	113, // 213: fanout.catalog.v1.RolloutGroup.released:type_name -> google.protobuf.Timestamp
+	113, // 214: fanout.catalog.v1.RolloutGroup.since:type_name -> google.protobuf.Timestamp
+	114, // 215: fanout.catalog.v1.RolloutGroup.waited:type_name -> google.protobuf.Duration
+	83,  // 216: fanout.catalog.v1.RolloutGroup.receipts:type_name -> fanout.catalog.v1.RolloutReceipt
+	0,   // 217: fanout.catalog.v1.RolloutGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	135, // 218: fanout.catalog.v1.RolloutGroup.running:type_name -> fanout.catalog.v1.Running
+	113, // 219: fanout.catalog.v1.RolloutReceipt.at:type_name -> google.protobuf.Timestamp
+	113, // 220: fanout.catalog.v1.RolloutReceipt.got:type_name -> google.protobuf.Timestamp
+	113, // 221: fanout.catalog.v1.RolloutStep.at:type_name -> google.protobuf.Timestamp
+	3,   // 222: fanout.catalog.v1.RolloutStep.kind:type_name -> fanout.catalog.v1.RolloutStep.Kind
+	71,  // 223: fanout.catalog.v1.StartRollout.rollout:type_name -> fanout.catalog.v1.Rollout
+	89,  // 224: fanout.catalog.v1.ObserveRollout.groups:type_name -> fanout.catalog.v1.ObservedGroup
+	90,  // 225: fanout.catalog.v1.ObserveRollout.check:type_name -> fanout.catalog.v1.ObservedCheck
+	114, // 226: fanout.catalog.v1.ObserveRollout.elapsed:type_name -> google.protobuf.Duration
+	88,  // 227: fanout.catalog.v1.ObserveRollout.joined:type_name -> fanout.catalog.v1.JoinedGroup
+	0,   // 228: fanout.catalog.v1.ObservedGroup.obstacle:type_name -> fanout.catalog.v1.Obstacle
+	135, // 229: fanout.catalog.v1.ObservedGroup.running:type_name -> fanout.catalog.v1.Running
+	1,   // 230: fanout.catalog.v1.ObservedGroup.contact:type_name -> fanout.catalog.v1.Contact
+	114, // 231: fanout.catalog.v1.ObservedCheck.took:type_name -> google.protobuf.Duration
+	81,  // 232: fanout.catalog.v1.ObservedCheck.answer:type_name -> fanout.catalog.v1.GateAnswer
+	113, // 233: fanout.catalog.v1.ArchivedRollout.ended:type_name -> google.protobuf.Timestamp
+	91,  // 234: fanout.catalog.v1.ArchiveRollout.rollout:type_name -> fanout.catalog.v1.ArchivedRollout
+	113, // 235: fanout.catalog.v1.StoredPlan.at:type_name -> google.protobuf.Timestamp
+	70,  // 236: fanout.catalog.v1.SetPolicies.policies:type_name -> fanout.catalog.v1.Policy
+	70,  // 237: fanout.catalog.v1.SetPolicies.expect:type_name -> fanout.catalog.v1.Policy
+	113, // 238: fanout.catalog.v1.Freeze.since:type_name -> google.protobuf.Timestamp
+	113, // 239: fanout.catalog.v1.Freeze.until:type_name -> google.protobuf.Timestamp
+	97,  // 240: fanout.catalog.v1.Freeze.exceptions:type_name -> fanout.catalog.v1.FreezeException
+	113, // 241: fanout.catalog.v1.FreezeException.at:type_name -> google.protobuf.Timestamp
+	98,  // 242: fanout.catalog.v1.FreezeException.returns:type_name -> fanout.catalog.v1.FrozenReturn
+	96,  // 243: fanout.catalog.v1.SetFreeze.freeze:type_name -> fanout.catalog.v1.Freeze
+	96,  // 244: fanout.catalog.v1.SetFreezesAbove.freezes:type_name -> fanout.catalog.v1.Freeze
+	96,  // 245: fanout.catalog.v1.NoteFreezes.below:type_name -> fanout.catalog.v1.Freeze
+	102, // 246: fanout.catalog.v1.NoteFreezes.tags:type_name -> fanout.catalog.v1.FrozenTag
+	103, // 247: fanout.catalog.v1.FrozenTag.former:type_name -> fanout.catalog.v1.FormerRecord
+	104, // 248: fanout.catalog.v1.FrozenTag.reports:type_name -> fanout.catalog.v1.FrozenReport
+	6,   // 249: fanout.catalog.v1.FormerRecord.record:type_name -> fanout.catalog.v1.Record
+	113, // 250: fanout.catalog.v1.FormerRecord.replaced_at:type_name -> google.protobuf.Timestamp
+	113, // 251: fanout.catalog.v1.FrozenReport.since:type_name -> google.protobuf.Timestamp
+	4,   // 252: fanout.catalog.v1.Recovery.phase:type_name -> fanout.catalog.v1.Recovery.Phase
+	106, // 253: fanout.catalog.v1.SetRecovery.expect:type_name -> fanout.catalog.v1.Recovery
+	106, // 254: fanout.catalog.v1.SetRecovery.recovery:type_name -> fanout.catalog.v1.Recovery
+	6,   // 255: fanout.catalog.v1.TakeBack.record:type_name -> fanout.catalog.v1.Record
+	105, // 256: fanout.catalog.v1.TakeBack.decided:type_name -> fanout.catalog.v1.Decision
+	257, // [257:257] is the sub-list for method output_type
+	257, // [257:257] is the sub-list for method input_type
+	257, // [257:257] is the sub-list for extension type_name
+	257, // [257:257] is the sub-list for extension extendee
+	0,   // [0:257] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_catalog_proto_init() }
@@ -11512,6 +11552,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*Change_TakeBack)(nil),
 		(*Change_RestoreAccess)(nil),
 		(*Change_NoteCluster)(nil),
+		(*Change_SetReporterToken)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[35].OneofWrappers = []any{}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[54].OneofWrappers = []any{
@@ -11529,6 +11570,7 @@ func file_fanout_catalog_v1_catalog_proto_init() {
 		(*SnapshotItem_FrozenTag)(nil),
 		(*SnapshotItem_Episode)(nil),
 		(*SnapshotItem_Cluster)(nil),
+		(*SnapshotItem_ReporterToken)(nil),
 	}
 	file_fanout_catalog_v1_catalog_proto_msgTypes[60].OneofWrappers = []any{
 		(*Gate_Approval)(nil),

@@ -288,6 +288,143 @@ func (x *Running) GetReason() string {
 	return ""
 }
 
+// ReporterToken is what a group stores of the token of a reporter. Nobody can report with it.
+type ReporterToken struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// name tells people who has the token. Several tokens may have the same one.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// key is the public key that the reporter shows (Ed25519).
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// agent_seed is the seed of the private key that the members show to this reporter. No answer has it.
+	AgentSeed []byte `protobuf:"bytes,3,opt,name=agent_seed,json=agentSeed,proto3" json:"agent_seed,omitempty"`
+	// created_by is the user who made the token.
+	CreatedBy string `protobuf:"bytes,4,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"`
+	// created_at is when the token was made.
+	CreatedAt     *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReporterToken) Reset() {
+	*x = ReporterToken{}
+	mi := &file_fanout_catalog_v1_cluster_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReporterToken) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReporterToken) ProtoMessage() {}
+
+func (x *ReporterToken) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_cluster_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReporterToken.ProtoReflect.Descriptor instead.
+func (*ReporterToken) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_cluster_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ReporterToken) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ReporterToken) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *ReporterToken) GetAgentSeed() []byte {
+	if x != nil {
+		return x.AgentSeed
+	}
+	return nil
+}
+
+func (x *ReporterToken) GetCreatedBy() string {
+	if x != nil {
+		return x.CreatedBy
+	}
+	return ""
+}
+
+func (x *ReporterToken) GetCreatedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CreatedAt
+	}
+	return nil
+}
+
+// SetReporterToken stores a token of this group, or deletes it. Feature level 10.
+type SetReporterToken struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// token is the new one.
+	Token *ReporterToken `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	// delete removes the token with that key instead.
+	Delete        bool `protobuf:"varint,2,opt,name=delete,proto3" json:"delete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetReporterToken) Reset() {
+	*x = SetReporterToken{}
+	mi := &file_fanout_catalog_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetReporterToken) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetReporterToken) ProtoMessage() {}
+
+func (x *SetReporterToken) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_catalog_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetReporterToken.ProtoReflect.Descriptor instead.
+func (*SetReporterToken) Descriptor() ([]byte, []int) {
+	return file_fanout_catalog_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *SetReporterToken) GetToken() *ReporterToken {
+	if x != nil {
+		return x.Token
+	}
+	return nil
+}
+
+func (x *SetReporterToken) GetDelete() bool {
+	if x != nil {
+		return x.Delete
+	}
+	return false
+}
+
 var File_fanout_catalog_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_cluster_proto_rawDesc = "" +
@@ -312,7 +449,19 @@ const file_fanout_catalog_v1_cluster_proto_rawDesc = "" +
 	"\x06digest\x18\x03 \x01(\tR\x06digest\x12\x14\n" +
 	"\x05ready\x18\x04 \x01(\rR\x05ready\x12\x14\n" +
 	"\x05total\x18\x05 \x01(\rR\x05total\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reasonB?Z=github.com/fanout-io/fanout/proto/fanout/catalog/v1;catalogv1b\x06proto3"
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xae\x01\n" +
+	"\rReporterToken\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1d\n" +
+	"\n" +
+	"agent_seed\x18\x03 \x01(\fR\tagentSeed\x12\x1d\n" +
+	"\n" +
+	"created_by\x18\x04 \x01(\tR\tcreatedBy\x129\n" +
+	"\n" +
+	"created_at\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\"b\n" +
+	"\x10SetReporterToken\x126\n" +
+	"\x05token\x18\x01 \x01(\v2 .fanout.catalog.v1.ReporterTokenR\x05token\x12\x16\n" +
+	"\x06delete\x18\x02 \x01(\bR\x06deleteB?Z=github.com/fanout-io/fanout/proto/fanout/catalog/v1;catalogv1b\x06proto3"
 
 var (
 	file_fanout_catalog_v1_cluster_proto_rawDescOnce sync.Once
@@ -326,23 +475,27 @@ func file_fanout_catalog_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_fanout_catalog_v1_cluster_proto_rawDescData
 }
 
-var file_fanout_catalog_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_fanout_catalog_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_fanout_catalog_v1_cluster_proto_goTypes = []any{
 	(*Cluster)(nil),               // 0: fanout.catalog.v1.Cluster
 	(*ClusterImage)(nil),          // 1: fanout.catalog.v1.ClusterImage
 	(*NoteCluster)(nil),           // 2: fanout.catalog.v1.NoteCluster
 	(*Running)(nil),               // 3: fanout.catalog.v1.Running
-	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
+	(*ReporterToken)(nil),         // 4: fanout.catalog.v1.ReporterToken
+	(*SetReporterToken)(nil),      // 5: fanout.catalog.v1.SetReporterToken
+	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
 }
 var file_fanout_catalog_v1_cluster_proto_depIdxs = []int32{
 	1, // 0: fanout.catalog.v1.Cluster.images:type_name -> fanout.catalog.v1.ClusterImage
-	4, // 1: fanout.catalog.v1.Cluster.reported_at:type_name -> google.protobuf.Timestamp
+	6, // 1: fanout.catalog.v1.Cluster.reported_at:type_name -> google.protobuf.Timestamp
 	0, // 2: fanout.catalog.v1.NoteCluster.cluster:type_name -> fanout.catalog.v1.Cluster
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	6, // 3: fanout.catalog.v1.ReporterToken.created_at:type_name -> google.protobuf.Timestamp
+	4, // 4: fanout.catalog.v1.SetReporterToken.token:type_name -> fanout.catalog.v1.ReporterToken
+	5, // [5:5] is the sub-list for method output_type
+	5, // [5:5] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_fanout_catalog_v1_cluster_proto_init() }
@@ -356,7 +509,7 @@ func file_fanout_catalog_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_catalog_v1_cluster_proto_rawDesc), len(file_fanout_catalog_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,47 @@
+package catalog
+
+import (
+	"bytes"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+const (
+	// maxReporterTokens lets each cluster have a token, and a second one while that is replaced.
+	maxReporterTokens = 2 * running.MaxClusters
+	// reporterKeySize is the size of a public key and of a seed of Ed25519.
+	reporterKeySize = 32
+)
+
+// ReporterTokens returns the tokens with which clusters report to this group, oldest first. The caller must not change them.
+func (s *Snapshot) ReporterTokens() []*catalogv1.ReporterToken { return s.reporterTokens }
+
+func (m *Machine) setReporterToken(set *catalogv1.SetReporterToken) *Refusal {
+	t := set.GetToken()
+	i := slices.IndexFunc(m.reporterTokens, func(x *catalogv1.ReporterToken) bool { return bytes.Equal(x.Key, t.GetKey()) })
+	switch {
+	case m.level < running.Level:
+		return refuse(ErrUnknown, "a member of this group is too old for reporters: upgrade its agent")
+	case set.GetDelete() && i < 0:
+		return refuse(ErrUnchanged, "there is no such token")
+	case set.GetDelete():
+		m.reporterTokens = slices.Delete(slices.Clone(m.reporterTokens), i, i+1)
+		return nil
+	case i >= 0:
+		return refuse(ErrUnchanged, "the token is already stored")
+	case running.CheckCluster(t.GetName()) != nil:
+		return refuse(ErrInvalid, "%.80q is no name for a reporter: write up to 63 letters, digits, dots, hyphens and underscores",
+			t.GetName())
+	case len(t.GetKey()) != reporterKeySize || len(t.GetAgentSeed()) != reporterKeySize:
+		return refuse(ErrInvalid, "the keys of a reporter's token must have %d bytes", reporterKeySize)
+	case len(m.reporterTokens) >= maxReporterTokens:
+		return refuse(ErrInvalid, "this group already has %d tokens for reporters: delete one with 'fanoutctl token delete'",
+			maxReporterTokens)
+	}
+	m.reporterTokens = append(slices.Clone(m.reporterTokens), proto.CloneOf(t))
+	return nil
+}
