@@ -429,7 +429,9 @@ func TestEnvironment(t *testing.T) {
 }
 
 // commandLogic are packages of fanoutctl that know nothing of its command line, its terminal and its connection.
-var commandLogic = []string{"cmd/fanoutctl/internal/replication", "cmd/fanoutctl/internal/harborsetup"}
+var commandLogic = []string{
+	"cmd/fanoutctl/internal/replication", "cmd/fanoutctl/internal/harborsetup", "cmd/fanoutctl/internal/kubereport",
+}
 
 func TestCommandLogic(t *testing.T) {
 	forbidden := []string{"github.com/spf13/cobra", "github.com/spf13/pflag", "golang.org/x/term",

@@ -1,0 +1,217 @@
+package kubereport
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// accountDir is where Kubernetes mounts the service account of a pod.
+const accountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
+
+// The limits of one list.
+const (
+	pageSize     = 500
+	maxPages     = 100
+	maxPageBytes = 64 << 20
+)
+
+// Cluster reads some namespaces of a Kubernetes cluster.
+type Cluster struct {
+	url        string
+	accountDir string
+	namespaces []string
+}
+
+var namespaceName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
+
+// InPod returns the cluster in which this process runs.
+func InPod(namespaces []string, getenv func(string) string) (*Cluster, error) {
+	for _, name := range namespaces {
+		if !namespaceName.MatchString(name) {
+			return nil, fmt.Errorf("%.80q is no name of a namespace: write up to 63 small letters, digits and hyphens", name)
+		}
+	}
+	host, port := getenv("KUBERNETES_SERVICE_HOST"), getenv("KUBERNETES_SERVICE_PORT")
+	if host == "" || port == "" {
+		return nil, errors.New("the reporter for Kubernetes must run in a pod: set reporter.namespaces in the Helm chart")
+	}
+	return &Cluster{
+		url: "https://" + net.JoinHostPort(host, port), accountDir: accountDir,
+		namespaces: slices.Compact(slices.Sorted(slices.Values(namespaces))),
+	}, nil
+}
+
+// resource is a kind of object that the API server lists.
+type resource struct {
+	kind, api, name string
+	optional        bool // the cluster may not know the kind
+	onlyMetadata    bool
+}
+
+var (
+	sourceResource   = resource{kind: kindOCIRepository, api: "apis/source.toolkit.fluxcd.io/v1", name: "ocirepositories", optional: true}
+	applierResources = []resource{
+		{kind: kindKustomization, api: "apis/kustomize.toolkit.fluxcd.io/v1", name: "kustomizations", optional: true},
+		{kind: kindHelmRelease, api: "apis/helm.toolkit.fluxcd.io/v2", name: "helmreleases", optional: true},
+	}
+	controllerResources = []resource{
+		{kind: kindDeployment, api: "apis/apps/v1", name: "deployments"},
+		{kind: kindStatefulSet, api: "apis/apps/v1", name: "statefulsets"},
+		{kind: kindDaemonSet, api: "apis/apps/v1", name: "daemonsets"},
+		{kind: kindJob, api: "apis/batch/v1", name: "jobs"},
+	}
+	replicaSetResource = resource{kind: kindReplicaSet, api: "apis/apps/v1", name: "replicasets", onlyMetadata: true}
+	podResource        = resource{kind: kindPod, api: "api/v1", name: "pods"}
+)
+
+// read lists all objects. Owners come before what they own, so a pod is never older than the status of its owner.
+func (c *Cluster) read(ctx context.Context) (*objects, error) {
+	s, err := c.open()
+	if err != nil {
+		return nil, fmt.Errorf("the pod's service account can't be read: %w; set automountServiceAccountToken to true", err)
+	}
+	defer s.client.CloseIdleConnections()
+
+	all := &objects{}
+	if all.sources, err = list[source](ctx, s, sourceResource); err != nil {
+		return nil, err
+	}
+	if len(all.sources) > 0 {
+		if all.appliers, err = list[applier](ctx, s, applierResources...); err != nil {
+			return nil, err
+		}
+	}
+	if all.controllers, err = list[controller](ctx, s, controllerResources...); err != nil {
+		return nil, err
+	}
+	if all.replicaSets, err = list[object](ctx, s, replicaSetResource); err != nil {
+		return nil, err
+	}
+	if all.pods, err = list[pod](ctx, s, podResource); err != nil {
+		return nil, err
+	}
+	return all, nil
+}
+
+// session is the connection for one round. Kubernetes replaces the token and the CA while a pod runs.
+type session struct {
+	*Cluster
+	client *http.Client
+	token  string
+}
+
+func (c *Cluster) open() (*session, error) {
+	token, err := os.ReadFile(filepath.Join(c.accountDir, "token"))
+	if err != nil {
+		return nil, err
+	}
+	ca, err := os.ReadFile(filepath.Join(c.accountDir, "ca.crt"))
+	if err != nil {
+		return nil, err
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(ca) {
+		return nil, errors.New("ca.crt has no certificate")
+	}
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true}
+	return &session{Cluster: c, client: &http.Client{Transport: transport}, token: strings.TrimSpace(string(token))}, nil
+}
+
+// kinded is a pointer to an object. The items of a list come without their kind.
+type kinded[T any] interface {
+	*T
+	setKind(string)
+}
+
+// list returns the objects of some resources in all namespaces.
+func list[T any, P kinded[T]](ctx context.Context, s *session, resources ...resource) (all []T, _ error) {
+	for _, r := range resources {
+		for _, namespace := range s.namespaces {
+			items, err := listPages[T](ctx, s, r, namespace)
+			if r.optional && errors.Is(err, errUnknownKind) {
+				break
+			}
+			if err != nil {
+				return nil, fmt.Errorf("listing %s in namespace %s: %w", r.name, namespace, err)
+			}
+			for i := range items {
+				P(&items[i]).setKind(r.kind)
+			}
+			all = append(all, items...)
+		}
+	}
+	return all, nil
+}
+
+func listPages[T any](ctx context.Context, s *session, r resource, namespace string) (all []T, _ error) {
+	query := url.Values{"limit": {strconv.Itoa(pageSize)}}
+	for range maxPages {
+		var page struct {
+			Metadata *struct{ Continue string }
+			Items    []T
+		}
+		address := fmt.Sprintf("%s/%s/namespaces/%s/%s?%s", s.url, r.api, namespace, r.name, query.Encode())
+		if err := s.get(ctx, address, r.onlyMetadata, &page); err != nil {
+			return nil, err
+		}
+		if page.Metadata == nil {
+			return nil, errors.New("the answer is no list: check the API server")
+		}
+		all = append(all, page.Items...)
+		if page.Metadata.Continue == "" {
+			return all, nil
+		}
+		query.Set("continue", page.Metadata.Continue)
+	}
+	return nil, fmt.Errorf("there are more than %d: delete those that have ended", maxPages*pageSize)
+}
+
+var errUnknownKind = errors.New("the API server does not know this kind")
+
+func (s *session) get(ctx context.Context, address string, onlyMetadata bool, into any) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
+	if err != nil {
+		return err
+	}
+	req.Header.Set("Authorization", "Bearer "+s.token)
+	req.Header.Set("User-Agent", "fanout-reporter")
+	req.Header.Set("Accept", "application/json")
+	if onlyMetadata {
+		req.Header.Set("Accept", "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json")
+	}
+	resp, err := s.client.Do(req)
+	if err != nil {
+		return fmt.Errorf("%w; check that the pod can reach the API server", err)
+	}
+	defer resp.Body.Close()
+
+	switch resp.StatusCode {
+	case http.StatusOK:
+		if err := json.NewDecoder(io.LimitReader(resp.Body, maxPageBytes)).Decode(into); err != nil {
+			return fmt.Errorf("the answer can't be read: %w", err)
+		}
+		return nil
+	case http.StatusNotFound:
+		return errUnknownKind
+	case http.StatusUnauthorized:
+		return errors.New("the API server refuses the token of the service account: delete the pod, so that it gets a new one")
+	case http.StatusForbidden:
+		return errors.New(`the service account may not do that: run "helm upgrade" to restore its Role, ` +
+			"or remove the namespace from reporter.namespaces")
+	}
+	return fmt.Errorf("the API server answers with the status %d: check its health", resp.StatusCode)
+}

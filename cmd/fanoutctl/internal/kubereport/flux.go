@@ -1,0 +1,190 @@
+package kubereport
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	// recheckGrace is how long Flux may take to apply a revision again, which it does at each interval.
+	recheckGrace = 30 * time.Second
+	// repairGrace is how long new manifests get to repair a pod that failed before them. The kubelet retries within five minutes.
+	repairGrace = 6 * time.Minute
+)
+
+// These are reasons of the condition Ready.
+var (
+	// applyErrors may be the cluster's fault, so they don't fail a revision that was applied before.
+	applyErrors = []string{"BuildFailed", "ReconciliationFailed", "PruneFailed"}
+	// releaseErrors always fail a revision. Helm rolls back or uninstalls a chart only after it has failed.
+	releaseErrors = []string{
+		"HealthCheckFailed", "InstallFailed", "UpgradeFailed", "TestFailed",
+		"RollbackSucceeded", "RollbackFailed", "UninstallSucceeded", "UninstallFailed",
+	}
+)
+
+// flux judges the artifacts that Flux applies.
+type flux struct {
+	now      time.Time
+	appliers []applier
+	sources  map[ref]source
+	seen     map[ref]bool
+	// findings and children are those of what an applier has applied.
+	findings map[ref][]finding
+	children map[ref][]*applier
+}
+
+func newFlux(all *objects, workloads []*workload, now time.Time) *flux {
+	x := &flux{
+		now: now, appliers: all.appliers, sources: map[ref]source{}, seen: map[ref]bool{},
+		findings: map[ref][]finding{}, children: map[ref][]*applier{},
+	}
+	for _, s := range all.sources {
+		x.sources[s.ref()] = s
+	}
+	for _, w := range workloads {
+		by := appliedBy(w.labels)
+		x.seen[w.ref] = true
+		x.findings[by] = append(x.findings[by], w.findings...)
+	}
+	for _, a := range all.appliers {
+		by := appliedBy(a.Metadata.Labels)
+		x.seen[a.ref()] = true
+		x.children[by] = append(x.children[by], &a)
+	}
+	return x
+}
+
+// appliedBy reads the labels that Flux gives to what it applies.
+func appliedBy(labels map[string]string) ref {
+	if name := labels["helm.toolkit.fluxcd.io/name"]; name != "" {
+		return ref{kindHelmRelease, labels["helm.toolkit.fluxcd.io/namespace"], name}
+	}
+	return ref{kindKustomization, labels["kustomize.toolkit.fluxcd.io/namespace"], labels["kustomize.toolkit.fluxcd.io/name"]}
+}
+
+// revisionDigest returns the digest in [TAG@]DIGEST, or "".
+func revisionDigest(revision string) string {
+	return cmp.Or(digestOf(revision), digestOf("@"+revision))
+}
+
+func (a *applier) source() ref {
+	r := cmp.Or(a.Spec.SourceRef, a.Spec.ChartRef)
+	r.Namespace = cmp.Or(r.Namespace, a.Metadata.Namespace)
+	return r
+}
+
+func (a *applier) lastAttempt() attempt {
+	if len(a.Status.History) == 0 {
+		return attempt{}
+	}
+	return a.Status.History[0]
+}
+
+func (a *applier) attempted() string {
+	return revisionDigest(cmp.Or(a.Status.LastAttemptedRevisionDigest, a.Status.LastAttemptedRevision))
+}
+
+func (a *applier) applied() string {
+	return revisionDigest(cmp.Or(a.lastAttempt().OCIDigest, a.Status.LastAppliedRevision))
+}
+
+// fetched returns the digest that an applier should apply, or "" if it has no OCIRepository with an artifact.
+func (x *flux) fetched(a *applier) string {
+	return revisionDigest(x.sources[a.source()].Status.Artifact.Revision)
+}
+
+func (x *flux) judge() (found []finding) {
+	for _, a := range x.appliers {
+		s, ok := x.sources[a.source()]
+		if !ok {
+			continue
+		}
+		name := strings.TrimPrefix(s.Spec.URL, "oci://")
+		if digest := x.fetched(&a); digest != "" {
+			found = append(found, finding{image: image{name, digest}, verdict: x.state(&a, map[ref]bool{})})
+		}
+		for _, digest := range []string{a.attempted(), a.applied()} {
+			if digest != "" {
+				outdated := starting("%s has not replaced these manifests yet", a.ref())
+				found = append(found, finding{image: image{name, digest}, verdict: outdated, onlyPresent: true})
+			}
+		}
+	}
+	return found
+}
+
+// state judges an applier with all that it has applied. That may include the applier itself.
+func (x *flux) state(a *applier, visited map[ref]bool) verdict {
+	visited[a.ref()] = true
+	v, appliedAt := x.progress(a)
+	if appliedAt.IsZero() { // the workloads may still be those of the revision before
+		return v
+	}
+	add := func(part verdict) {
+		failedBefore := part.fails() && !part.since.IsZero() && appliedAt.Sub(part.since) > statusLag
+		if failedBefore && x.now.Sub(appliedAt) < repairGrace {
+			part = starting("since before these manifests, %s", part.reason)
+		}
+		v = worse(v, part)
+	}
+	for _, f := range x.findings[a.ref()] {
+		if !f.onlyPresent {
+			add(f.verdict)
+		}
+	}
+	for _, child := range x.children[a.ref()] {
+		if !visited[child.ref()] {
+			add(x.state(child, visited))
+		}
+	}
+	return worse(v, x.seesAll(a))
+}
+
+// progress returns what Flux itself says. appliedAt is zero unless the cluster has the objects of the newest revision.
+func (x *flux) progress(a *applier) (_ verdict, appliedAt time.Time) {
+	ready, checked := a.Status.Conditions.get("Ready"), a.Status.Conditions.get("Healthy")
+	says := explain(a.ref().String(), explain(ready.Reason, ready.Message))
+	isBehind := x.fetched(a) != "" && x.fetched(a) != a.attempted() || ready.ObservedGeneration != a.Metadata.Generation
+	wasApplied := a.applied() == a.attempted() && a.Status.ObservedGeneration == a.Metadata.Generation
+	last := a.lastAttempt()
+	succeededLast := last.LastReconciledStatus == "ReconciliationSucceeded" && last.Metadata.Revision == a.Status.LastAttemptedRevision
+	rechecks := succeededLast && ready.isUnknown() && x.now.Sub(ready.LastTransitionTime) < recheckGrace
+	hasError := slices.Contains(releaseErrors, ready.Reason) || !wasApplied && slices.Contains(applyErrors, ready.Reason)
+
+	switch {
+	case isBehind && a.Spec.Suspend:
+		return starting("%s is suspended", a.ref()), time.Time{}
+	case isBehind && ready.isFalse():
+		return starting("not applied yet by %s", says), time.Time{}
+	case isBehind:
+		return starting("not applied yet by %s", a.ref()), time.Time{}
+	case ready.isFalse() && hasError:
+		return failing(ready.LastTransitionTime, "%s", says), time.Time{}
+	case wasApplied && (ready.isTrue() || rechecks):
+		return healthy, cmp.Or(last.FirstReconciled, ready.LastTransitionTime)
+	case ready.isUnknown() && checked.isUnknown() && !checked.LastTransitionTime.Before(ready.LastTransitionTime):
+		return starting("%s runs its health checks", a.ref()), checked.LastTransitionTime
+	}
+	return starting("%s", says), time.Time{}
+}
+
+// seesAll is healthy if the reporter or Flux has checked the workloads that an applier has applied.
+func (x *flux) seesAll(a *applier) verdict {
+	if a.Spec.Wait {
+		return healthy
+	}
+	kinds := []string{kindDeployment, kindStatefulSet, kindDaemonSet, kindKustomization, kindHelmRelease}
+	for _, entry := range a.Status.Inventory.Entries {
+		id := strings.Split(entry.ID, "_") // NAMESPACE_NAME_GROUP_KIND
+		if len(id) != 4 || !slices.Contains(kinds, id[3]) {
+			continue
+		}
+		if r := (ref{id[3], id[0], id[1]}); !x.seen[r] {
+			return starting("the reporter does not see %s: check that reporter.namespaces has its namespace", r)
+		}
+	}
+	return healthy
+}

@@ -1,0 +1,87 @@
+package kubereport
+
+import (
+	"slices"
+	"time"
+)
+
+// Kubernetes may keep what has ended for ever, but it no longer runs. So its result counts only for some time.
+const (
+	successCounts = time.Hour
+	failureCounts = 24 * time.Hour
+)
+
+func stillCounts(result verdict, age time.Duration) bool {
+	return age < successCounts || result.fails() && age < failureCounts
+}
+
+// result returns how and when a Job has ended. The time is zero if it has not.
+func (c *controller) result() (verdict, time.Time) {
+	if failed := c.Status.Conditions.get("Failed"); failed.isTrue() {
+		return failing(time.Time{}, "%s has failed: %s", c.ref(), failed.Reason), failed.LastTransitionTime
+	}
+	if complete := c.Status.Conditions.get("Complete"); complete.isTrue() {
+		return healthy, complete.LastTransitionTime
+	}
+	return starting("%s has not completed", c.ref()), time.Time{}
+}
+
+// markSuperseded leaves each CronJob only its last result. All workloads must have a controller.
+func markSuperseded(workloads []*workload) {
+	last := map[ref]time.Time{}
+	for _, w := range workloads {
+		owner := w.controller.owner()
+		if _, at := w.controller.result(); owner.Kind == kindCronJob && at.After(last[owner]) {
+			last[owner] = at
+		}
+	}
+	for _, w := range workloads {
+		_, at := w.controller.result()
+		w.superseded = !at.IsZero() && at.Before(last[w.controller.owner()])
+	}
+}
+
+// judgeJob leaves crashes to the Job, whose backoffLimit says how many are too many.
+func (w *workload) judgeJob(now time.Time) (found []finding) {
+	result, endedAt := w.controller.result()
+	hasEnded := !endedAt.IsZero()
+	if w.superseded || w.controller.Spec.Suspend || hasEnded && !stillCounts(result, now.Sub(endedAt)) {
+		return nil
+	}
+	pods := slices.Concat(w.current, w.ended)
+	if len(pods) == 0 {
+		pods = []*pod{w.template()}
+	}
+	for _, p := range pods {
+		found = append(found, judgePod(p, 0, func(in instance) verdict {
+			if p.hasEnded() {
+				return result
+			}
+			return worse(in.startError(now), result)
+		})...)
+	}
+	if !hasEnded && w.controller.owner().Kind == kindCronJob { // otherwise each run would interrupt the soak
+		for i := range found {
+			found[i].onlyPresent = !found[i].fails()
+		}
+	}
+	return found
+}
+
+// judgeEndedPod judges a pod without an owner like a Job.
+func judgeEndedPod(p *pod, now time.Time) (found []finding) {
+	for _, in := range p.instances() {
+		end := in.State.Terminated
+		if end == nil || p.wasDisrupted() || p.isDeleted() || in.endedWithNode(end) {
+			continue
+		}
+		result := healthy
+		if p.Status.Phase == "Failed" {
+			result = failing(end.StartedAt, "%s has failed", p.ref())
+		}
+		if stillCounts(result, now.Sub(end.FinishedAt)) {
+			found = append(found, in.finding(result))
+		}
+	}
+	return found
+}

@@ -1,0 +1,84 @@
+// Package kubereport tells a site what runs in some namespaces of a Kubernetes cluster. It changes nothing there.
+// DESIGN.md explains how it judges.
+package kubereport
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+const (
+	minPause    = 5 * time.Second
+	maxPause    = time.Minute
+	readTimeout = time.Minute
+	sendTimeout = 15 * time.Second
+	// pauseFactor lets the reporter keep a slow API server busy for only a fifth of the time.
+	pauseFactor = 4
+	// ttlFactor lets a report outlast a few rounds that fail.
+	ttlFactor = 6
+	// repeatLog is how often an error that lasts is logged.
+	repeatLog = time.Minute
+)
+
+// Send delivers one report to the site.
+type Send func(ctx context.Context, images []*adminv1.ReportedImage, ttl time.Duration) error
+
+// Report sends reports until ctx ends. It sends none while it can't read everything, so the last one expires.
+func (c *Cluster) Report(ctx context.Context, send Send, log *slog.Logger) {
+	reporter{read: c.read, send: send, log: log}.run(ctx)
+}
+
+type reporter struct {
+	read func(context.Context) (*objects, error)
+	send Send
+	log  *slog.Logger
+}
+
+func (r reporter) run(ctx context.Context) {
+	var worked bool
+	var warnedAt time.Time
+	for {
+		pause, err := r.round(ctx)
+		switch {
+		case ctx.Err() != nil:
+			return
+		case err == nil && !worked:
+			r.log.Info("the site takes the reports")
+		case err != nil && (worked || time.Since(warnedAt) >= repeatLog):
+			r.log.Warn("nothing was reported", "error", err, "retry_in", pause)
+			warnedAt = time.Now()
+		}
+		worked = err == nil
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pause):
+		}
+	}
+}
+
+// round sends one report, and returns the time until the next one.
+func (r reporter) round(ctx context.Context) (pause time.Duration, _ error) {
+	start := time.Now()
+	reading, stopReading := context.WithTimeout(ctx, readTimeout)
+	defer stopReading()
+	all, err := r.read(reading)
+	pause = min(max(minPause, pauseFactor*time.Since(start)), maxPause)
+	if err != nil {
+		return max(pause, 2*minPause), err
+	}
+
+	images := judge(all, start)
+	if len(images) > running.MaxImages {
+		return maxPause, fmt.Errorf("the namespaces run %d images, and the limit is %d: divide them among several reporters",
+			len(images), running.MaxImages)
+	}
+	sending, stopSending := context.WithTimeout(ctx, sendTimeout)
+	defer stopSending()
+	return pause, r.send(sending, images, ttlFactor*pause)
+}
