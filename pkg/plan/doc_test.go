@@ -30,7 +30,8 @@ func page(t *testing.T, name string) string {
 // TestPage_Files: the examples in the documentation are valid and cause no warnings.
 func TestPage_Files(t *testing.T) {
 	plans, policies, releases := 0, 0, 0
-	for _, m := range regexp.MustCompile("(?ms)^```yaml\n(.*?)^```$").FindAllStringSubmatch(page(t, "rollouts.md")+page(t, reference), -1) {
+	pages := page(t, "rollouts.md") + page(t, "deploy.md") + page(t, reference)
+	for _, m := range regexp.MustCompile("(?ms)^```yaml\n(.*?)^```$").FindAllStringSubmatch(pages, -1) {
 		if !strings.Contains(m[1], "apiVersion: fanout/") {
 			continue // an excerpt of an agent's configuration, or a file for Kubernetes
 		}
