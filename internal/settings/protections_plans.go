@@ -38,7 +38,7 @@ func (l *losses) ofPlan(was, is *plan.Plan) {
 		for _, loss := range waveLosses(w, next, was.Timezone == is.Timezone) {
 			l.add("plan %s: wave %s no longer %s", was.Name, w.Name, loss)
 		}
-		neededCanary := w.SkipsOfflineByDefault() && i+1 < len(was.Waves)
+		neededCanary := w.SkipsOfflineByDefault() && (w.AwaitHealthy || i+1 < len(was.Waves))
 		alwaysSkips := next.OnOffline == "skip" && !next.SkipsOfflineByDefault()
 		if neededCanary && alwaysSkips {
 			l.add("plan %s: wave %s no longer waits if all its groups are offline or frozen", was.Name, w.Name)
@@ -103,6 +103,9 @@ func waveLosses(was, is plan.Wave, sameZone bool) []string {
 	}
 	if mayExceed(is.MaxConcurrent, was.MaxConcurrent) {
 		lost = append(lost, fmt.Sprintf("limits the groups at a time to %s, but to %s", was.MaxConcurrent, is.MaxConcurrent))
+	}
+	if was.AwaitHealthy && !is.AwaitHealthy {
+		lost = append(lost, "waits until the release is healthy")
 	}
 	if was.OnFailure == "rollback" && is.OnFailure != "rollback" {
 		lost = append(lost, "rolls back when it fails")

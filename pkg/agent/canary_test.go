@@ -205,3 +205,37 @@ func testLabelsChangeDuringRollout(t *testing.T) {
 		t.Errorf("the rollout has ended, but apply says %s", got)
 	}
 }
+
+// TestCanary_DiesInItsSoak: silence is no test, unless the plan or a person says so.
+func TestCanary_DiesInItsSoak(t *testing.T) { inWorld(t, testCanaryDiesInItsSoak) }
+
+func testCanaryDiesInItsSoak(t *testing.T) {
+	c := startTwoCities(t)
+	soak := func(as, keys string) startedRollout {
+		p := c.hq.promote("prod/web:2", as, "{name: canary, soak: 2m, "+keys+"}", lastWave)
+		p.waitPhase("soaking", 0)
+		return p
+	}
+	waits, skipped := soak("live", "groups: [hq/sz]"), soak("skipped", "groups: [hq/sz]")
+	fails, ignores := soak("fails", "groups: [hq/sz], onOffline: fail"), soak("ignores", "groups: [hq/sz], onOffline: skip")
+	oneOfTwo := soak("two", "groups: [hq/sz, hq/hn]")
+	bringBack := c.loseCanary("silent")
+	time.Sleep(5 * time.Minute)
+	c.hq.stop()
+	c.hq.start()
+	time.Sleep(5 * time.Minute)
+
+	ignores.waitPhase("succeeded", 2)
+	oneOfTwo.waitPhase("succeeded", 2)
+	fails.waitGroupPhase("hq/sz", "failed", "unreachable during the soak")
+	fails.waitPhase("paused", 0)
+	waits.waitDecisions("no group tests the release: hq/sz is offline", "fanoutctl rollout skip "+waits.id+" hq/sz")
+	c.hn.waitServes(liveRef, c.old)
+	skipped.skip("hq/sz")
+	skipped.waitPhase("succeeded", 2)
+
+	bringBack()
+	waits.waitDecisions()
+	waits.waitPhase("soaking", 0)
+	waits.waitPhase("succeeded", 2)
+}

@@ -52,7 +52,10 @@ func (s *Snapshot) Archivable() (out []*catalogv1.Rollout) {
 	})
 	unfinished := 0
 	for _, r := range slices.Backward(ended[:max(len(ended)-keepWhole, 0)]) {
-		leftBehind := func(g *catalogv1.RolloutGroup) bool { return LeftBehind(r, g) }
+		leftBehind := func(g *catalogv1.RolloutGroup) bool {
+			stillRuns := r.Phase == RolloutRolledBack && g.Running != nil
+			return stillRuns || LeftBehind(r, g)
+		}
 		switch {
 		case unfinished < keepUnfinished && slices.ContainsFunc(r.Groups, leftBehind):
 			unfinished++

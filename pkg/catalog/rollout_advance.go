@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/fanout-io/fanout/internal/rules/running"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -90,6 +91,9 @@ func (a *walk) next() bool {
 		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_SUCCEEDED, "succeeded")
 		return true
 	}
+	if a.failEarlierWave() {
+		return true
+	}
 	w, plan := a.r.Waves[a.r.Wave], a.r.Plan.Waves[a.r.Wave]
 	var moved bool
 	switch {
@@ -133,8 +137,8 @@ func (a *walk) run(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	if a.failOverdue() {
 		return true
 	}
-	if reason, over := a.failures(plan); over {
-		return a.fail(w, plan.OnFailure, reason)
+	if reason, over := a.failures(a.r.Wave); over {
+		return a.fail(a.r.Wave, plan.OnFailure, reason)
 	}
 	moved, waiting := false, 0
 	if a.awaitCanaries() {
@@ -217,10 +221,14 @@ func behindReason(first string) string {
 
 // soak waits until the wave was observed for long enough.
 func (a *walk) soak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
-	if reason, over := a.failures(plan); over {
-		return a.fail(w, plan.OnFailure, reason)
+	if reason, over := a.failures(a.r.Wave); over {
+		return a.fail(a.r.Wave, plan.OnFailure, reason)
 	}
-	if w.Phase == WaveSoaking && w.Soaked.AsDuration() < plan.Soak.AsDuration() {
+	if a.watchSoak(w, plan) {
+		return true
+	}
+	isSoaked := w.Soaked.AsDuration() >= plan.Soak.AsDuration() && !running.SoakIsStopped(a.r)
+	if w.Phase == WaveSoaking && !isSoaked {
 		return false
 	}
 	return a.leave(w, plan)
@@ -230,6 +238,9 @@ func (a *walk) soak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 func (a *walk) leave(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
 	if passed, moved := a.gates(w, plan.After, true); !passed {
 		return moved
+	}
+	if running.SoakIsStopped(a.r) { // a group has stopped being healthy at a gate
+		return false
 	}
 	w.Closed = a.now()
 	a.enter(w, WaveSucceeded)
@@ -256,7 +267,7 @@ func (a *walk) gates(w *catalogv1.RolloutWave, list []*catalogv1.Gate, after boo
 			if then == OnFailureRollback && a.measures(gate) && len(a.released) == 0 {
 				then = OnFailureAbort // there is nothing to roll back, and nothing is known against the images
 			}
-			return false, a.fail(w, then, gateReason(gate, g))
+			return false, a.fail(a.r.Wave, then, gateReason(gate, g))
 		}
 		phase := WaveAwaitingApproval
 		if gate.GetCheck() != nil {
@@ -303,6 +314,8 @@ func (a *walk) failOverdue() bool {
 		switch {
 		case staging && a.isAway(g):
 			reason = fmt.Sprintf("could not be given the release within %v", limit)
+		case !staging && running.IsAwaited(a.r, g) && len(g.Receipts) > 0:
+			reason = fmt.Sprintf("not healthy within %v", limit)
 		case staging:
 			reason = fmt.Sprintf("content not there within %v", limit)
 		}
@@ -321,13 +334,14 @@ func (a *walk) failGroup(g *catalogv1.RolloutGroup, reason string) {
 	a.warn(a.r, "%s", strings.TrimSuffix(fmt.Sprintf("%s: failed: %s", g.Group, g.Reason), ": "))
 }
 
-// failures reports whether more groups of the open wave failed than the plan allows.
-func (a *walk) failures(plan *catalogv1.Wave) (reason string, over bool) {
-	if a.ignores(PastFailures) {
+// failures reports whether more groups of a wave failed than the plan allows.
+func (a *walk) failures(wave uint32) (reason string, over bool) {
+	if a.m.groupRules().ignores(a.r.Waves[wave], PastFailures) {
 		return "", false
 	}
+	plan := a.r.Plan.Waves[wave]
 	var failed []string
-	for g := range a.groupsOf(a.r.Wave) {
+	for g := range a.groupsOf(wave) {
 		if g.Phase == GroupFailed && !g.Counted {
 			failed = append(failed, g.Group)
 		}
@@ -349,7 +363,8 @@ func (a *walk) failures(plan *catalogv1.Wave) (reason string, over bool) {
 }
 
 // fail handles a failure as the plan says in on_failure.
-func (a *walk) fail(w *catalogv1.RolloutWave, onFailure, reason string) bool {
+func (a *walk) fail(wave uint32, onFailure, reason string) bool {
+	w := a.r.Waves[wave]
 	w.Reason = clip(reason, maxText)
 	summary := clip(fmt.Sprintf("wave %s: %s", w.Name, reason), maxText)
 	switch onFailure {
@@ -360,7 +375,7 @@ func (a *walk) fail(w *catalogv1.RolloutWave, onFailure, reason string) bool {
 		a.startRollback(a.r, summary, fanout, summary)
 		a.stepWithReason(a.r, catalogv1.RolloutStep_KIND_ROLLING_BACK, "rolling back", summary)
 	default:
-		for g := range a.groupsOf(a.r.Wave) {
+		for g := range a.groupsOf(wave) {
 			g.Counted = g.Phase == GroupFailed // resuming accepts these failures
 		}
 		a.pause(summary)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/rules/running"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -12,6 +13,7 @@ import (
 // the groups of a wave are canaries, unless it is the last wave or its plan sets onOffline. The wave skips absent
 // canaries as usual while another one can still get the release. If none can, the absent ones are awaited: the wave
 // stays open, without a deadline, until one of them has the release or a person has skipped them all.
+// A wave that awaits health needs a healthy group of its own, even if it is the last one.
 
 // CanaryLevel is the feature level from which a wave waits for its canaries.
 const CanaryLevel = 9
@@ -28,6 +30,9 @@ func needsCanary(r *catalogv1.Rollout, wave uint32) bool {
 		return false
 	}
 	return !slices.ContainsFunc(r.Groups, func(g *catalogv1.RolloutGroup) bool {
+		if r.Plan.Waves[wave].AwaitHealthy {
+			return g.Wave == wave && canTest(r, g, wave) && isTesting(g) && g.GetRunning().GetState() == running.Healthy
+		}
 		return canTest(r, g, wave) && servesRelease(r, g)
 	})
 }
@@ -50,19 +55,27 @@ func servesRelease(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	return g.Phase != GroupFailed && len(g.Receipts) > 0
 }
 
-// awaitCanaries marks the canaries that the open wave waits for, and says so in the rollout's reason. It reports whether
-// there are any.
+// awaitCanaries marks the canaries that the open wave waits for, and reports whether there are any.
 func (a *walk) awaitCanaries() bool {
 	if a.m.level < CanaryLevel || !a.r.Plan.Waves[a.r.Wave].NeedsCanary {
 		return false
 	}
 	absent := a.absentCanaries()
+	if len(absent) > 0 && !a.r.Plan.Waves[a.r.Wave].AwaitHealthy && a.testedEarlier() {
+		absent = nil
+	}
+	a.await(absent)
+	return len(absent) > 0
+}
+
+// await marks the groups that the open wave waits for, and says so in the rollout's reason.
+func (a *walk) await(absent []*catalogv1.RolloutGroup) {
 	for g := range a.groupsOf(a.r.Wave) {
 		g.Awaited = false
 	}
-	if len(absent) == 0 || a.testedEarlier() {
+	if len(absent) == 0 {
 		a.r.Reason = ""
-		return false
+		return
 	}
 	for _, g := range absent {
 		g.Awaited = true
@@ -70,6 +83,9 @@ func (a *walk) awaitCanaries() bool {
 
 	first := absent[0]
 	why := "no group has tested the release: " + whyAbsent(first)
+	if a.r.Waves[a.r.Wave].Phase == WaveSoaking {
+		why = "no group tests the release: " + whyAbsent(first)
+	}
 	if more := len(absent) - 1; more > 0 {
 		why = fmt.Sprintf("%s, and %d more can't test it either", why, more)
 	}
@@ -80,7 +96,6 @@ func (a *walk) awaitCanaries() bool {
 		a.addStep(a.r, &catalogv1.RolloutStep{Actor: fanout, Kind: catalogv1.RolloutStep_KIND_WARNING,
 			Text: a.r.Reason, Reason: why, Awaited: first.Group})
 	}
-	return true
 }
 
 // absentCanaries returns the canaries of the open wave that can't get the release now, or nil if another one can.

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/fanout-io/fanout/internal/rules/running"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -30,7 +31,7 @@ func (m *Machine) observeRollout(o *catalogv1.ObserveRollout) ([]Ref, *Refusal) 
 	settled := e.settleOld()
 	r := e.rollout(o.Id)
 	ended := Ended(r)
-	before := groupPhasesOf(r)
+	before := groupStatesOf(r)
 	e.rules.takeIn(e, r, o.Joined)
 	saw := observed{groups: map[string]*catalogv1.ObservedGroup{}, seen: min(o.Seen, r.Version),
 		window: o.WindowOpen, wave: r.Wave, root: true}
@@ -55,16 +56,19 @@ func (m *Machine) observeRollout(o *catalogv1.ObserveRollout) ([]Ref, *Refusal) 
 	if !r.Settled || r.Phase == RolloutRolledBack {
 		e.advance(r, saw)
 	}
-	if ended && !settled && slices.Equal(before, groupPhasesOf(r)) {
+	if ended && !settled && slices.Equal(before, groupStatesOf(r)) {
 		return nil, refuse(ErrUnchanged, "rollout %s ended as %s", r.Id, r.Phase)
 	}
 	return e.commit(Ref{}), nil
 }
 
-func groupPhasesOf(r *catalogv1.Rollout) []string {
-	out := make([]string, len(r.Groups))
+// groupState is what can change in a group after its rollout has ended.
+type groupState struct{ phase, running string }
+
+func groupStatesOf(r *catalogv1.Rollout) []groupState {
+	out := make([]groupState, len(r.Groups))
 	for i, g := range r.Groups {
-		out[i] = g.Phase
+		out[i] = groupState{g.Phase, g.GetRunning().GetState()}
 	}
 	return out
 }
@@ -79,7 +83,8 @@ func validateObservation(o *catalogv1.ObserveRollout) *Refusal {
 		if !slices.Contains(states, g.GetState()) {
 			return refuse(ErrInvalid, "group %s is observed as %s", quote(g.GetGroup()), quote(g.GetState()))
 		}
-		if err := validateText(g.Reason); err != nil {
+		runs := g.GetRunning()
+		if err := validateText(g.Reason, runs.GetState(), runs.GetCluster(), runs.GetDigest(), runs.GetReason()); err != nil {
 			return err
 		}
 		if len(g.GetSites()) > maxReceipts {
@@ -116,13 +121,13 @@ func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, obstacle ca
 	if obstacle == catalogv1.Obstacle_OBSTACLE_BUDGET || g.GetAwaited() {
 		return false
 	}
-	open := !Ended(r) && !isBack(r) && g.GetWave() == r.GetWave() &&
-		r.GetWaves()[g.GetWave()].GetPhase() == WaveRunning
+	isCurrent := !Ended(r) && !isBack(r) && g.GetWave() == r.GetWave()
+	open := isCurrent && r.GetWaves()[g.GetWave()].GetPhase() == WaveRunning
 	switch g.GetPhase() {
 	case GroupRollingBack:
 		return r.GetPhase() == RolloutRollingBack
 	case GroupRunning:
-		return open
+		return open || isCurrent && running.IsAwaited(r, g)
 	case GroupStaging:
 		return open && r.GetPhase() != RolloutPaused
 	}
@@ -149,7 +154,9 @@ func (e *edit) addWaveTime(r *catalogv1.Rollout, o *catalogv1.ObserveRollout) {
 	w, plan := r.Waves[r.Wave], r.Plan.Waves[r.Wave]
 	switch w.Phase {
 	case WaveSoaking:
-		w.Soaked = addElapsed(w.Soaked, elapsed)
+		if !running.SoakIsStopped(r) {
+			w.Soaked = addElapsed(w.Soaked, elapsed)
+		}
 	case WaveChecking:
 		for _, g := range w.Gates {
 			if check := gateIn(plan, g).GetCheck(); check != nil && g.Result == GateWaiting {
@@ -282,6 +289,12 @@ func (a *walk) noteReturn(g *catalogv1.RolloutGroup) bool {
 func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	if g.Attempts > 0 {
 		a.noteReceipts(g, o)
+		noteContact(g, o.Contact)
+		g.Running = proto.CloneOf(o.Running)
+	}
+	if a.failsLate(g, o) {
+		a.failGroup(g, o.Reason)
+		return true
 	}
 	if a.canaryReturned(g) {
 		return a.setObserved(g, GroupRunning, o)
@@ -313,6 +326,8 @@ func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 		case back:
 			a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, "back: "+g.Group+": shows again what it did")
 			return a.set(g, GroupRolledBack, "")
+		case a.staysFailed(g, o):
+			return false
 		}
 		a.step(a.r, fanout, catalogv1.RolloutStep_KIND_BACK, "back: "+g.Group+": shows the release")
 		return a.set(g, GroupSucceeded, "")
@@ -321,9 +336,8 @@ func (a *walk) observeGroup(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGrou
 			return a.noteReturn(g)
 		}
 	case GroupSucceeded:
-		if o.State == ObservedFailed && a.isOpen(g) {
-			a.failGroup(g, o.Reason)
-			return true
+		if a.isOpen(g) {
+			return a.observeSucceeded(g, o)
 		}
 	}
 	return false

@@ -50,6 +50,9 @@ func (m *Machine) startRollout(s *catalogv1.StartRollout, actor string) ([]Ref, 
 	if err := validateStart(given, actor); err != nil {
 		return nil, err
 	}
+	if err := m.refuseAwait(given.Plan); err != nil {
+		return nil, err
+	}
 	if m.rollout(given.Id) != nil {
 		return nil, refuse(ErrUnchanged, "rollout %s was started already", given.Id)
 	}

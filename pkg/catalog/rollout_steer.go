@@ -180,10 +180,10 @@ func (a *walk) steerGroup(s *catalogv1.SteerRollout) *Refusal {
 		return refuse(ErrInvalid, "rollout %s: group %s is not in its plan", a.r.Id, quote(s.Group))
 	}
 	if s.Verb == SteerSkip {
-		switch g.Phase {
-		case GroupSkipped:
+		switch {
+		case g.Phase == GroupSkipped:
 			return refuse(ErrUnchanged, "%s is skipped", g.Group)
-		case GroupSucceeded, GroupRolledBack:
+		case g.Phase == GroupSucceeded && !g.Awaited, g.Phase == GroupRolledBack:
 			return refuse(ErrInvalid, "%s is not waited for: it is %s", g.Group, g.Phase)
 		}
 		a.set(g, GroupSkipped, s.Reason)

@@ -64,7 +64,7 @@ func (p *Plan) read(spec value, zones Zones) {
 		w := Wave{
 			MaxConcurrent: defaults.MaxConcurrent, MaxFailures: defaults.MaxFailures, Soak: defaults.Soak,
 			OnFailure: defaults.OnFailure, OnOffline: defaults.OnOffline, Deadline: defaults.Deadline,
-			onOfflineSet: defaults.onOfflineSet, place: place{item.line, item.key},
+			AwaitHealthy: defaults.AwaitHealthy, onOfflineSet: defaults.onOfflineSet, place: place{item.line, item.key},
 		}
 		w.read(item)
 		if first, twice := names[w.Name]; twice && w.Name != "" {
@@ -98,7 +98,7 @@ func (v value) timezone(zones Zones) string {
 }
 
 // settings are the keys that a wave and the defaults have in common.
-var settings = []string{"maxConcurrent", "maxFailures", "soak", "onFailure", "onOffline", "deadline"}
+var settings = []string{"maxConcurrent", "maxFailures", "soak", "onFailure", "onOffline", "deadline", "await"}
 
 func (w *Wave) settings(o object) {
 	if v, ok := o.get("maxConcurrent"); ok {
@@ -119,6 +119,9 @@ func (w *Wave) settings(o object) {
 	}
 	if v, ok := o.get("deadline"); ok {
 		w.Deadline = v.duration(0, MaxTime)
+	}
+	if v, ok := o.get("await"); ok {
+		w.AwaitHealthy = v.oneOf("delivered", "healthy") == "healthy"
 	}
 }
 

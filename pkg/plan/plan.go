@@ -92,6 +92,7 @@ type Wave struct {
 	OnFailure     string            // pause, abort or rollback
 	OnOffline     string            // wait, skip or fail
 	Deadline      time.Duration     // 0: none
+	AwaitHealthy  bool              // a group counts only while its clusters report the release as healthy
 
 	onOfflineSet bool // the file sets OnOffline, in the wave or in the defaults
 

@@ -139,7 +139,10 @@ func (r *resolver) wave(i int) *catalogv1.Wave {
 		Before: w.Before, After: w.After, Window: w.Window, OnFailure: w.OnFailure, OnOffline: w.OnOffline,
 		Deadline: durationpb.New(w.Deadline), Patterns: slices.Clone(w.Groups), MatchLabels: maps.Clone(w.MatchLabels),
 	}
-	out.NeedsCanary = w.SkipsOfflineByDefault() && i+1 < len(r.plan.Waves)
+	out.AwaitHealthy = w.AwaitHealthy
+	out.NeedsCanary = w.SkipsOfflineByDefault() && (w.AwaitHealthy || i+1 < len(r.plan.Waves))
+	alwaysSkips := w.OnOffline == DefaultOnOffline && w.onOfflineSet
+	out.SoakNeedsContact = w.Soak > 0 && !alwaysSkips
 	r.advise(i, out)
 	return out
 }

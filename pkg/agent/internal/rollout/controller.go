@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
@@ -39,14 +40,18 @@ type Controller struct {
 	Catalog func() *catalog.Snapshot
 	Health  func(refs ...catalog.Ref) FabricView
 	Propose func(context.Context, *catalogv1.Change) error
-	zone    func(string) (*time.Location, error)
-	Client  *http.Client // for checks
+	// AskRunning asks a group how some images run, and verifies its answer.
+	AskRunning func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
+	zone       func(string) (*time.Location, error)
+	Client     *http.Client // for checks
 	// MeasureClient is for checks whose answers are judged.
 	MeasureClient *http.Client
 	Logger        *slog.Logger
 
 	signatures *signatures // nil: none are followed
 	exceptions exceptions
+	running    *runningWatch
+	promoted   promotedTags
 
 	active   map[string]*progress // by rollout
 	joinedAt time.Time            // when rollouts that have succeeded were checked last
@@ -85,6 +90,7 @@ type checkResult struct {
 func (c *Controller) init() *Controller {
 	c.active, c.results = map[string]*progress{}, make(chan checkResult)
 	c.failures = &failureCounter{earlier: map[failureKey]uint32{}}
+	c.running = newRunningWatch(c.AskRunning)
 	c.exceptions.groups = map[exceptionKey]*exceptionState{}
 	return c
 }
@@ -93,6 +99,7 @@ func (c *Controller) init() *Controller {
 func (c *Controller) Run(ctx context.Context, changed, health <-chan struct{}, observed func(*catalog.Snapshot)) {
 	ctx, stop := context.WithCancel(ctx)
 	defer c.checking.Wait()
+	defer c.running.asking.Wait()
 	defer stop()
 	tick := time.NewTicker(observeEvery)
 	defer tick.Stop()
@@ -132,6 +139,7 @@ func pauseFor(groups int) time.Duration {
 // observeAll observes all rollouts that need it, and returns the number of groups that it looked at. The catalog must be
 // read before the health of the sites: otherwise an old report could be taken for an answer to a newer record.
 func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (groups int) {
+	defer c.running.commit(ctx)
 	now, believed := time.Now(), c.Env.Believed()
 	var todo []*catalogv1.Rollout
 	var refs []catalog.Ref
@@ -175,7 +183,7 @@ func (c *Controller) observeAll(ctx context.Context, snap *catalog.Snapshot) (gr
 }
 
 // isActive reports whether a rollout must be observed: while it runs, until its result is final, and until all its
-// groups have finished what they began.
+// groups have finished what they began. After a rollback, that includes their clusters.
 func isActive(snap *catalog.Snapshot, r *catalogv1.Rollout, now time.Time) bool {
 	if !catalog.Ended(r) || snap.SettleDue(r, now) {
 		return true
@@ -183,7 +191,9 @@ func isActive(snap *catalog.Snapshot, r *catalogv1.Rollout, now time.Time) bool 
 	if r.GetSettled() && r.GetPhase() != catalog.RolloutRolledBack {
 		return false
 	}
-	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool { return unfinished(r, g) })
+	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
+		return unfinished(r, g) || mayStillRun(r, g, now)
+	})
 }
 
 // unfinished reports whether the state of a group may still change after its rollout has ended.
@@ -216,6 +226,7 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	for _, g := range r.GetGroups() {
 		group := o.group(r, g)
 		c.passFreezes(ctx, o, r, g, group)
+		c.addRunning(o, r, g, group)
 		group.Reason = oneLineUpTo(group.GetReason(), maxGroupReason)
 		seen.Groups = append(seen.Groups, group)
 	}

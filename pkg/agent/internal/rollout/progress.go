@@ -8,6 +8,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -49,7 +50,9 @@ func (p *progress) news(o *observer, r *catalogv1.Rollout, seen *catalogv1.Obser
 	if catalog.Ended(r) {
 		finished := false
 		for i, g := range r.GetGroups() {
-			finished = finished || unfinished(r, g) && finishes(g, seen.GetGroups()[i])
+			now := seen.GetGroups()[i]
+			runsDifferently := g.GetRunning().GetState() != now.GetRunning().GetState()
+			finished = finished || runsDifferently || unfinished(r, g) && finishes(g, now)
 		}
 		if o.snap.SettleDue(r, o.believed) || finished && (states || p.version != r.GetVersion()) {
 			return somethingNew
@@ -83,9 +86,11 @@ func changes(before, now []*catalogv1.ObservedGroup) (states, reasons bool) {
 		return true, true
 	}
 	for i := range now {
-		states = states || before[i].GetState() != now[i].GetState() || !slices.Equal(before[i].GetSites(),
-			now[i].GetSites())
-		reasons = reasons || before[i].GetReason() != now[i].GetReason()
+		was, is := before[i], now[i]
+		sameTags := was.GetState() == is.GetState() && slices.Equal(was.GetSites(), is.GetSites())
+		sameHealth := was.GetContact() == is.GetContact() && was.GetRunning().GetState() == is.GetRunning().GetState()
+		states = states || !sameTags || !sameHealth
+		reasons = reasons || was.GetReason() != is.GetReason() || !proto.Equal(was.GetRunning(), is.GetRunning())
 	}
 	return states, reasons
 }
@@ -95,13 +100,13 @@ func changes(before, now []*catalogv1.ObservedGroup) (states, reasons bool) {
 func timeNews(r *catalogv1.Rollout, elapsed time.Duration, checkRuns bool) news {
 	left, step, counts := deadline(r)
 	waits := false // for the attempt of a check
-	if !counts {   // deadlines count neither during a soak nor during a check
+	if !counts {   // no wave ends while a deadline counts
 		if r.GetPhase() == catalog.RolloutPaused || r.GetPhase() == catalog.RolloutRollingBack ||
 			int(r.GetWave()) >= len(r.GetWaves()) {
 			return noNews
 		}
 		w := r.GetWaves()[r.GetWave()]
-		if w.GetPhase() == catalog.WaveSoaking {
+		if w.GetPhase() == catalog.WaveSoaking && !running.SoakIsStopped(r) {
 			soak := r.GetPlan().GetWaves()[r.GetWave()].GetSoak().AsDuration()
 			left, step = soak-w.GetSoaked().AsDuration(), soakStep.of(soak/soakParts)
 		} else if _, g, check := checkDue(r); check != nil {

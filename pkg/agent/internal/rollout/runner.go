@@ -52,6 +52,8 @@ type Config struct {
 	Promotions *desired.Promotions
 	// AskReceipts asks a site for signed receipts of refs.
 	AskReceipts func(ctx context.Context, site string, refs []string) (*adminv1.ReceiptsResponse, error)
+	// AskRunning is as in Controller.
+	AskRunning func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
 	// VerifySigned verifies the signature of receipts. If it is nil, rollouts require no receipts.
 	VerifySigned func(message, signature []byte, certificates [][]byte) (identity.ID, error)
 
@@ -128,7 +130,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 	checks := r.Rollouts
 	c := (&Controller{
 		Env:   r.Env,
-		Group: r.Group, Catalog: r.Node.Catalog, zone: time.LoadLocation,
+		Group: r.Group, Catalog: r.Node.Catalog, AskRunning: r.AskRunning, zone: time.LoadLocation,
 		Client:        newCheckClient(r.Env, checks.Checks, checks.Logins...),
 		MeasureClient: newMeasureClient(r.Env, checks.Checks, checks.Logins...), Logger: r.Logger,
 		Propose: func(ctx context.Context, c *catalogv1.Change) error { return r.Node.Change(ctx, "fanout", c) },

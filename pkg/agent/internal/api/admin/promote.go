@@ -131,7 +131,11 @@ func (s *RolloutHandlers) startRollout(
 	if err := mayEnd(ctx, ends); err != nil {
 		return nil, err
 	}
-	resp := &adminv1.StartRolloutResponse{Warnings: warnings}
+	unreported, err := plans.CheckReporters(p, items)
+	if err != nil {
+		return nil, err
+	}
+	resp := &adminv1.StartRolloutResponse{Warnings: append(warnings, unreported...)}
 	for _, w := range planWarnings {
 		resp.Warnings = append(resp.Warnings, w.String())
 	}

@@ -80,6 +80,7 @@ func startedWith(r *catalogv1.Rollout, written *plan.Plan, resolved *catalogv1.P
 	for i, w := range then.GetWaves() {
 		size := sizeAtStart(r, waves[i])
 		w.Groups = waves[i].GetGroups()
+		w.SoakNeedsContact = waves[i].GetSoakNeedsContact() // an older leader does not set it
 		w.MaxConcurrent = written.Waves[i].MaxConcurrent.Down(size)
 		w.MaxFailures = written.Waves[i].MaxFailures.Up(size)
 	}

@@ -37,10 +37,7 @@ func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutRespon
 	reading.Wait()
 	resp.Warnings = append(resp.Warnings, backwards(resp.GetVersions())...)
 	resp.Warnings = append(resp.Warnings, aheadOfWave(pl.Node.Catalog(), resp.GetRollout(), pl.Config.Group)...)
-	subscribes := func(group string, ref catalog.Ref) bool {
-		return pl.Overview.InScope(group, ref.Repository) && pl.Desired.SelectedAt(group, ref)
-	}
-	previewCanaries(resp, pl.Node.Catalog().Level(), subscribes)
+	previewCanaries(resp, pl.Node.Catalog().Level(), pl.gets)
 	if pl.changesNothing(resp.GetRollout()) {
 		resp.Warnings = append(resp.Warnings, "this changes no registry: all its sites are in shadow mode")
 	}

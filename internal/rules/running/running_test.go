@@ -1,0 +1,79 @@
+package running
+
+import (
+	"strings"
+	"testing"
+	"unicode"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+func TestSummarize(t *testing.T) {
+	web := func(digest, state string) Image {
+		return Image{Repository: "prod/web", Tag: "live", Digest: digest, State: state}
+	}
+	for _, tt := range []struct {
+		name       string
+		images     []Image
+		shown      string // when the report arrived
+		rolledBack bool
+		want       string
+	}{
+		{"nothing of the repository", []Image{{Repository: "db", Digest: "x", State: Failing}}, "new", false, ""},
+		{"an old pod", []Image{web("old", Healthy)}, "new", false, NotDeployed},
+		{"an old pod that fails", []Image{web("old", Failing), web("new", Healthy)}, "new", false, Healthy},
+		{"a platform", []Image{web("amd64", Healthy)}, "new", false, Healthy},
+		{"the worst workload", []Image{web("new", Healthy), web("amd64", Failing)}, "new", false, Failing},
+		{"another name", []Image{{Repository: "x/y", Digest: "new", State: Starting}}, "new", false, Starting},
+		{"a tag under the local name", []Image{{Repository: "hq/web", Tag: "live", State: Failing}}, "new", false, Failing},
+		{"a report from before the release", []Image{web("new", Healthy)}, "old", false, Unknown},
+		{"silence", []Image{web("old", Unknown)}, "new", false, Unknown},
+		{"rolled back and gone", []Image{web("old", Healthy), web("", Starting)}, "old", true, ""},
+		{"rolled back and still there", []Image{web("amd64", Failing)}, "old", true, Failing},
+	} {
+		c := Cluster{Name: "east", Images: tt.images, Shown: func(string, string) string { return tt.shown }}
+		s := Subject{
+			Repository: "prod/web", Tag: "live", Digest: "new", LocalName: "hq/web", Digests: []string{"new", "amd64"},
+			RolledBack: tt.rolledBack,
+		}
+		if got := Summarize([]Cluster{c}, s); got.GetState() != tt.want {
+			t.Errorf("%s: got %v, want %q", tt.name, got, tt.want)
+		}
+	}
+}
+
+type reported struct {
+	*catalogv1.Running
+	name string
+}
+
+func (r reported) GetName() string { return r.name }
+
+func TestSplitName(t *testing.T) {
+	for name, want := range map[string]string{
+		"web": "web latest", "prod/web:1.2": "prod/web 1.2", "host:5000/prod/web": "prod/web latest", "localhost/web:a": "web a",
+	} {
+		if repository, tag := splitName(name); repository+" "+tag != want {
+			t.Errorf("%s: got %s %s, want %s", name, repository, tag, want)
+		}
+	}
+}
+
+func FuzzReadImage(f *testing.F) {
+	f.Add("example.com/prod/web:1", "sha256:"+strings.Repeat("a", 64), Healthy, "")
+	f.Add("web", "", Healthy, "")
+	f.Add("example.com/", "", Starting, "")
+	f.Add("web", "", Failing, strings.Repeat("\x1b[0m 世\n", 100))
+	f.Fuzz(func(t *testing.T, name, digest, state, reason string) {
+		im, err := ReadImage(reported{&catalogv1.Running{Digest: digest, State: state, Reason: reason}, name})
+		if err != nil {
+			return
+		}
+		if im.Repository == "" || im.State == Healthy && im.Digest == "" {
+			t.Errorf("accepted %+v", im)
+		}
+		if len(im.Reason) > maxReason+len("…") || strings.ContainsFunc(im.Reason, unicode.IsControl) {
+			t.Errorf("the reason is %q", im.Reason)
+		}
+	})
+}

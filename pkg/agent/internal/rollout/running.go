@@ -1,0 +1,165 @@
+package rollout
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/wording"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// deployLag is how long after its rollback a group is still asked, although it does not run the release. Its clusters may
+// have read the tag just before it moved back.
+const deployLag = time.Hour
+
+var (
+	errNoReporter  = errors.New("the group has no reporter")
+	errUnreachable = errors.New("the group is unreachable")
+)
+
+// mayStillRun reports whether a release that was rolled back may run in a group.
+func mayStillRun(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now time.Time) bool {
+	if r.GetUndone() == nil || g.GetAttempts() == 0 {
+		return false
+	}
+	return g.GetRunning() != nil || now.Sub(g.GetSince().AsTime()) < deployLag
+}
+
+// addRunning adds to the observation of a group's tags whether the group answers, and how the release runs there.
+func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup) {
+	if o.snap.Level() < running.Level || g.GetAttempts() == 0 {
+		return
+	}
+	rolledBack := r.GetUndone() != nil
+	awaited := running.IsAwaited(r, g) && !rolledBack
+	if !awaited && !rolledBack && r.GetPlan().GetWaves()[g.GetWave()].GetSoakNeedsContact() {
+		seen.Contact = o.contact(g.GetGroup())
+	}
+	isFinal := catalog.Ended(r) && !unfinished(r, g) && !mayStillRun(r, g, o.believed)
+	if isFinal {
+		seen.Running = g.GetRunning()
+		return
+	}
+	if !awaited && g.GetRunning() == nil && !o.hasClusters(g.GetGroup()) {
+		return
+	}
+	subjects := c.subjects(o, r, g)
+	if len(subjects) == 0 {
+		return
+	}
+	state, silent, err := c.askRunning(o, r, g, subjects)
+	if !awaited {
+		seen.Running = printable(lastKnown(g.GetRunning(), state, err))
+		return
+	}
+	seen.Running = printable(awaitedState(g.GetRunning(), state, silent, err))
+	if !isUnreleased(g) {
+		judgeByHealth(g, seen, err)
+	}
+}
+
+// askRunning returns the last answer of a group, and keeps the question open.
+func (c *Controller) askRunning(
+	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, subjects []subject,
+) (state *catalogv1.Running, silent []string, err error) {
+	switch contact := o.contact(g.GetGroup()); {
+	case o.groups[g.GetGroup()] == nil && r.GetUndone() != nil: // a person has removed it
+		return nil, nil, nil
+	case contact == catalogv1.Contact_CONTACT_LOST:
+		return nil, nil, errUnreachable
+	case contact == catalogv1.Contact_CONTACT_UNKNOWN:
+		return nil, nil, errNotAnswered
+	case !o.hasClusters(g.GetGroup()):
+		return nil, nil, errNoReporter
+	}
+	q := question{subjects, longWait}
+	advances := slices.Contains([]string{catalog.RolloutStaging, catalog.RolloutRunning, catalog.RolloutSoaking}, r.GetPhase())
+	if advances && running.IsAwaited(r, g) && g.GetWave() == r.GetWave() {
+		q.wait = shortWait
+	}
+	return c.running.get(g.GetGroup(), q)
+}
+
+// lastKnown returns the state to show for a group on which no wave depends. Silence does not end what a cluster has reported.
+func lastKnown(stored, state *catalogv1.Running, err error) *catalogv1.Running {
+	switch {
+	case err == nil:
+		return state
+	case errors.Is(err, errNoReporter), stored.GetCluster() == "":
+		return nil
+	case errors.Is(err, errNotAnswered):
+		return stored
+	}
+	return unknown(stored, err)
+}
+
+// awaitedState returns the state of a group whose health is awaited. It is never nil.
+func awaitedState(stored, state *catalogv1.Running, silent []string, err error) *catalogv1.Running {
+	switch {
+	case err != nil:
+		return unknown(stored, err)
+	case state != nil:
+		return state
+	case len(silent) > 0:
+		return &catalogv1.Running{State: running.Unknown, Cluster: silent[0], Reason: "its reporter is silent"}
+	}
+	return &catalogv1.Running{State: running.NotDeployed, Reason: "no cluster reports a digest that this release changes"}
+}
+
+func unknown(stored *catalogv1.Running, err error) *catalogv1.Running {
+	return &catalogv1.Running{State: running.Unknown, Cluster: stored.GetCluster(), Digest: stored.GetDigest(), Reason: wording.Of(err)}
+}
+
+// printable returns a state with texts that the catalog accepts, so that no group can make it refuse an observation.
+func printable(r *catalogv1.Running) *catalogv1.Running {
+	if r == nil {
+		return nil
+	}
+	short := running.ShortText
+	return &catalogv1.Running{
+		State: short(r.State), Cluster: short(r.Cluster), Digest: short(r.Digest), Ready: r.Ready, Total: r.Total, Reason: short(r.Reason),
+	}
+}
+
+// judgeByHealth lets a group whose tags have moved count as delivered only if the release is healthy there.
+func judgeByHealth(g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup, askErr error) {
+	moved := seen.GetState() == catalog.ObservedDelivered || len(seen.GetSites()) > 0 || len(g.GetReceipts()) > 0
+	health := seen.GetRunning().GetState()
+	if !moved || health == running.Healthy || seen.GetState() == catalog.ObservedFailed {
+		return
+	}
+	seen.Reason, seen.Obstacle = running.Describe(seen.GetRunning()), catalogv1.Obstacle_OBSTACLE_NONE
+	switch {
+	case errors.Is(askErr, errUnreachable):
+		seen.State, seen.Reason = catalog.ObservedOffline, "unreachable since it got the release"
+	case health == running.Failing:
+		seen.State = catalog.ObservedFailed
+	default:
+		seen.State = catalog.ObservedPending
+	}
+}
+
+// contact returns whether any site of a group answers. One that has not read its log does not know its clusters yet.
+func (o *observer) contact(group string) catalogv1.Contact {
+	contact := catalogv1.Contact_CONTACT_LOST
+	for _, h := range o.sites[group] {
+		switch state := states.OfSite(h); {
+		case state == states.Unreachable:
+		case state == states.SiteUnknown, h.GetStarting():
+			contact = catalogv1.Contact_CONTACT_UNKNOWN
+		default:
+			return catalogv1.Contact_CONTACT_UNSPECIFIED
+		}
+	}
+	return contact
+}
+
+func (o *observer) hasClusters(group string) bool {
+	return slices.ContainsFunc(o.sites[group], (*treev1.SiteHealth).GetHasClusters)
+}

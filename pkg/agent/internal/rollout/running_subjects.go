@@ -1,0 +1,68 @@
+package rollout
+
+import (
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// subjects returns the images whose state says how a release runs in a group. Those are the ones that it changes there, since
+// the pods of the others prove nothing. If the group had the whole release before, all of them count.
+func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup) []subject {
+	rolledBack := r.GetUndone() != nil
+	var all, changed []subject
+	for i, it := range r.GetItems() {
+		s := subject{catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}, it.GetTarget().GetDigest(), rolledBack}
+		movedByAnother := it.GetSupersededBy() != "" && !rolledBack
+		if movedByAnother || !o.fabric.Wants(g.GetGroup(), s.ref) {
+			continue
+		}
+		all = append(all, s)
+		before := g.GetBefore()[i]
+		hadImage := before == s.digest || before == "" && c.promoted.showsElsewhere(o.snap, r, g.GetGroup(), s)
+		if !hadImage {
+			changed = append(changed, s)
+		}
+	}
+	if len(changed) == 0 && !rolledBack {
+		return all
+	}
+	return changed
+}
+
+// promotedTags finds the promoted tags of an image. It remembers them while the catalog has the same revision.
+type promotedTags struct {
+	revision uint64
+	records  map[subject][]*catalogv1.Record
+}
+
+// showsElsewhere reports whether another rollout has given a group an image under another tag, such as the last version.
+func (p *promotedTags) showsElsewhere(snap *catalog.Snapshot, r *catalogv1.Rollout, group string, s subject) bool {
+	return slices.ContainsFunc(p.of(snap, s), func(rec *catalogv1.Record) bool {
+		isItem := func(it *catalogv1.RolloutItem) bool {
+			return it.GetRepository() == rec.GetRepository() && it.GetTag() == rec.GetTag()
+		}
+		return catalog.ShownBy(rec, group) == s.digest && !slices.ContainsFunc(r.GetItems(), isItem)
+	})
+}
+
+func (p *promotedTags) of(snap *catalog.Snapshot, s subject) []*catalogv1.Record {
+	if revision := snap.Position().GetRevision(); p.records == nil || revision != p.revision {
+		p.revision, p.records = revision, map[subject][]*catalogv1.Record{}
+	}
+	found, known := p.records[s]
+	if known {
+		return found
+	}
+	releasesImage := func(l *catalogv1.Release) bool { return l.GetTarget().GetDigest() == s.digest }
+	for rec := range snap.Repository(s.ref.Repository) {
+		hasImage := rec.GetTarget().GetDigest() == s.digest || slices.ContainsFunc(rec.GetReleases(), releasesImage)
+		if hasImage && rec.GetLifecycle().GetPromotedAt() != nil {
+			found = append(found, rec)
+		}
+	}
+	p.records[s] = found
+	return found
+}

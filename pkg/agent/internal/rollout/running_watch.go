@@ -1,0 +1,173 @@
+package rollout
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/clusters"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+const (
+	// A group answers as soon as a state changes. Otherwise it answers after shortWait while a wave depends on it, and
+	// after longWait at other times.
+	shortWait = time.Minute
+	longWait  = 30 * time.Minute
+	// answerTimeout is how much later an answer may come. Then the one before it no longer counts.
+	answerTimeout = 30 * time.Second
+	// The pause between two questions grows from minAskPause to maxAskPause while they fail.
+	minAskPause = time.Second
+	maxAskPause = time.Minute
+)
+
+var errNotAnswered = errors.New("the group has not answered yet")
+
+// subject is an adminv1.RunningSubject that can be compared.
+type subject struct {
+	ref        catalog.Ref
+	digest     string
+	rolledBack bool
+}
+
+// question is what all rollouts want to know of a group.
+type question struct {
+	subjects []subject
+	wait     time.Duration
+}
+
+// groupAnswer is the last answer of a group.
+type groupAnswer struct {
+	running map[subject]*catalogv1.Running
+	silent  []string // clusters
+	err     error
+}
+
+// runningWatch keeps one question open at each group whose clusters matter to a rollout. It lives for one term of
+// leadership. The controller calls get during an observation, and then commit.
+type runningWatch struct {
+	ask func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)
+
+	wanted map[string]question // by the current observation
+	open   map[string]openQuestion
+	asking sync.WaitGroup
+
+	mu      sync.Mutex
+	answers map[string]groupAnswer
+}
+
+type openQuestion struct {
+	question
+	cancel context.CancelFunc
+}
+
+func newRunningWatch(ask func(context.Context, *adminv1.RunningRequest) (*adminv1.RunningAnswer, error)) *runningWatch {
+	return &runningWatch{
+		ask: ask, wanted: map[string]question{}, open: map[string]openQuestion{}, answers: map[string]groupAnswer{},
+	}
+}
+
+// get returns how the subjects of a question run in a group, and its silent clusters. The state is nil if no cluster runs them.
+func (w *runningWatch) get(group string, q question) (sum *catalogv1.Running, silent []string, err error) {
+	all := q
+	if earlier, ok := w.wanted[group]; ok {
+		all = question{slices.Concat(earlier.subjects, q.subjects), min(earlier.wait, q.wait)}
+	}
+	if len(all.subjects) > clusters.MaxSubjects {
+		return nil, nil, errors.New("newer rollouts ask the group about too many images")
+	}
+	w.wanted[group] = all
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	answer := w.answers[group]
+	if answer.err != nil {
+		return nil, nil, answer.err
+	}
+	for _, s := range q.subjects {
+		state, answered := answer.running[s]
+		if !answered {
+			return nil, nil, errNotAnswered
+		}
+		sum = running.Worst(sum, state)
+	}
+	return sum, answer.silent, nil
+}
+
+// commit opens the questions of the last observation, and ends all others.
+func (w *runningWatch) commit(ctx context.Context) {
+	for group, open := range w.open {
+		q := w.wanted[group]
+		if q.wait != open.wait || !slices.Equal(q.subjects, open.subjects) {
+			open.cancel()
+			delete(w.open, group)
+		}
+	}
+	w.mu.Lock()
+	maps.DeleteFunc(w.answers, func(group string, _ groupAnswer) bool { return w.wanted[group].subjects == nil })
+	w.mu.Unlock()
+
+	for _, group := range slices.Sorted(maps.Keys(w.wanted)) {
+		if _, isOpen := w.open[group]; isOpen {
+			continue
+		}
+		q := w.wanted[group]
+		asking, cancel := context.WithCancel(ctx)
+		w.open[group] = openQuestion{q, cancel}
+		w.asking.Go(func() { w.follow(asking, group, q) })
+	}
+	clear(w.wanted)
+}
+
+// follow asks a group one question again and again, until ctx ends.
+func (w *runningWatch) follow(ctx context.Context, group string, q question) {
+	var last *adminv1.RunningAnswer
+	for pause := minAskPause; ; {
+		var err error
+		last, err = w.askOnce(ctx, group, q, last)
+		answer := groupAnswer{running: map[subject]*catalogv1.Running{}, silent: last.GetSilent(), err: err}
+		for i, result := range last.GetResults() {
+			answer.running[q.subjects[i]] = result.GetRunning()
+		}
+		w.mu.Lock()
+		if ctx.Err() == nil {
+			w.answers[group] = answer
+		}
+		w.mu.Unlock()
+
+		pause = min(2*pause, maxAskPause)
+		if err == nil {
+			pause = minAskPause
+		}
+		if !wait.Sleep(ctx, pause) {
+			return
+		}
+	}
+}
+
+// askOnce returns the answer that follows the last one. If there was none, the group answers at once.
+func (w *runningWatch) askOnce(
+	ctx context.Context, group string, q question, last *adminv1.RunningAnswer,
+) (*adminv1.RunningAnswer, error) {
+	req := &adminv1.RunningRequest{Group: group}
+	if last != nil {
+		req.Known, req.Wait = last.GetSum(), durationpb.New(q.wait)
+	}
+	for _, s := range q.subjects {
+		req.Subjects = append(req.Subjects,
+			&adminv1.RunningSubject{Repository: s.ref.Repository, Tag: s.ref.Tag, Digest: s.digest, RolledBack: s.rolledBack})
+	}
+	ctx, cancel := context.WithTimeout(ctx, req.GetWait().AsDuration()+answerTimeout)
+	defer cancel()
+	return w.ask(ctx, req)
+}

@@ -1,0 +1,109 @@
+package catalog
+
+import (
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// A soak tests a release only while somebody could see it fail.
+//
+// In a wave that awaits health, a group has succeeded only while it is healthy. Otherwise it is running again, so its deadline
+// and onOffline apply, and the soak stops. A group that has failed stays so until a person retries it, because a pod that
+// crashes looks good now and then. It can also fail after its wave, for as long as the rollout runs.
+//
+// Any other wave knows only whether its groups answer. Its soak stops while none of those that have the release does.
+
+// refuseAwait refuses a plan that awaits health while older members would ignore that.
+func (m *Machine) refuseAwait(p *catalogv1.Plan) *Refusal {
+	if m.level < running.Level && slices.ContainsFunc(p.GetWaves(), (*catalogv1.Wave).GetAwaitHealthy) {
+		return refuse(ErrInvalid, "await: healthy needs feature level %d: upgrade all agents of headquarters", running.Level)
+	}
+	return nil
+}
+
+// failsLate reports whether a group that no wave waits for any more has failed all the same.
+func (a *walk) failsLate(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
+	isFailing := o.State == ObservedFailed && o.GetRunning().GetState() == running.Failing
+	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
+	return isFailing && isDone && running.IsAwaited(a.r, g) && !Ended(a.r) && !isBack(a.r)
+}
+
+// staysFailed reports whether a failed group does not count as succeeded although its tags have moved.
+func (a *walk) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
+	isSilent := o.Contact != catalogv1.Contact_CONTACT_UNSPECIFIED
+	return g.Phase == GroupFailed && (isSilent || running.IsAwaited(a.r, g))
+}
+
+// observeSucceeded handles a group of the open wave that has succeeded.
+func (a *walk) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
+	notHealthy := o.State != ObservedDelivered && o.Running != nil && o.Running.State != running.Healthy
+	lostInSoak := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE && a.r.Phase == RolloutSoaking
+	switch {
+	case o.State == ObservedFailed:
+		a.failGroup(g, o.Reason)
+	case notHealthy && running.IsAwaited(a.r, g):
+		a.setObserved(g, GroupRunning, o)
+	case lostInSoak && a.r.Plan.Waves[g.Wave].OnOffline == OnOfflineFail:
+		a.failGroup(g, "unreachable during the soak")
+	default:
+		return false
+	}
+	return true
+}
+
+// noteContact records whether a group that has the release still answers. What a new leader does not know stays as it is.
+func noteContact(g *catalogv1.RolloutGroup, contact catalogv1.Contact) {
+	wasSilent := g.Obstacle == catalogv1.Obstacle_OBSTACLE_SILENCE
+	switch {
+	case contact == catalogv1.Contact_CONTACT_LOST && isTesting(g):
+		g.Obstacle = catalogv1.Obstacle_OBSTACLE_SILENCE
+	case contact == catalogv1.Contact_CONTACT_UNSPECIFIED && wasSilent:
+		g.Obstacle = catalogv1.Obstacle_OBSTACLE_NONE
+	}
+}
+
+// isTesting reports whether a group is done, with the release at one of its sites. It is offline if another site is missing.
+func isTesting(g *catalogv1.RolloutGroup) bool {
+	return len(g.Receipts) > 0 && (g.Phase == GroupSucceeded || g.Phase == GroupOffline)
+}
+
+// watchSoak marks the groups without which the open wave can't soak. It reports whether a group has missed its deadline.
+func (a *walk) watchSoak(w *catalogv1.RolloutWave, plan *catalogv1.Wave) bool {
+	switch {
+	case plan.AwaitHealthy:
+		a.awaitCanaries()
+		return a.failOverdue()
+	case plan.SoakNeedsContact && w.Phase == WaveSoaking && a.m.level >= running.Level:
+		a.await(a.silentTesters())
+	}
+	return false
+}
+
+// silentTesters returns the groups of the open wave that test the release, or nil if one of them answers.
+func (a *walk) silentTesters() (silent []*catalogv1.RolloutGroup) {
+	for g := range a.groupsOf(a.r.Wave) {
+		if !isTesting(g) || !canTest(a.r, g, g.Wave) {
+			continue
+		}
+		if g.Obstacle != catalogv1.Obstacle_OBSTACLE_SILENCE {
+			return nil
+		}
+		silent = append(silent, g)
+	}
+	return silent
+}
+
+// failEarlierWave applies onFailure of a finished wave in which too many groups have failed since.
+func (a *walk) failEarlierWave() bool {
+	for i, plan := range a.r.Plan.Waves[:a.r.Wave] {
+		if !plan.AwaitHealthy {
+			continue
+		}
+		if reason, over := a.failures(uint32(i)); over {
+			return a.fail(uint32(i), plan.OnFailure, reason)
+		}
+	}
+	return false
+}
