@@ -103,6 +103,7 @@ var actions = map[string]string{
 	"pull-account create": "ChangePullAccount", "pull-account update": "ChangePullAccount",
 	"pull-account rotate": "ChangePullAccount", "pull-account revoke": "ChangePullAccount",
 	"clock accept": "AcceptClock", "epoch accept": "AcceptEpoch",
+	"report": "ReportCluster", "token create --reporter": "CreateToken",
 	"audit": "Calls", "bug-report": "BugReport",
 	"catalog save": "SaveCatalog", "catalog restore": "RestoreCatalog", "catalog adopt": "RestoreCatalog",
 	"restore --finish": "FinishRestore", "restore --from-standby": "CheckStandby",
@@ -124,6 +125,8 @@ func verbOf(command, group string) access.Verb {
 	switch command {
 	case "ca revoke user":
 		request = &adminv1.RevokeRequest{User: "anybody"}
+	case "token create --reporter":
+		request = &adminv1.CreateTokenRequest{Group: group, Reporter: &catalogv1.ReporterToken{}}
 	case "token create --user":
 		request = &adminv1.CreateTokenRequest{User: "anybody"}
 	}

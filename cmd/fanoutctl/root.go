@@ -75,6 +75,7 @@ func (a *app) commands() []commandGroup {
 		}},
 		{"Release Commands:", []*cobra.Command{
 			a.unpublishCommand(), a.undoCommand(), a.releaseCommand(), a.planCommand(), a.policyCommand(), a.freezeCommand(), a.thawCommand(),
+			a.reportCommand(),
 		}},
 		{"Status Commands:", []*cobra.Command{a.describeCommand(), a.topCommand(), a.linksCommand(), a.imagesCommand(), a.eventsCommand()}},
 		{"Troubleshooting Commands:", []*cobra.Command{

@@ -12,6 +12,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/join"
 	"github.com/fanout-io/fanout/pkg/view"
@@ -21,9 +22,9 @@ import (
 func (a *app) tokenCommand() *cobra.Command {
 	return parent(&cobra.Command{
 		Use:   "token",
-		Short: "Let new sites and users join",
+		Short: "Admit new sites, users and reporters",
 		Long: `Let new sites, people and pipelines join the fabric. Headquarters needs a CA for that: see
-authority.dir in its configuration.`,
+authority.dir in its configuration. The token of a reporter needs none, and is kept by its own group.`,
 		Example: `  fanoutctl token create --group hq/guangdong --site gd-a
   fanoutctl token list`,
 	}, a.tokenCreateCommand(), a.tokenListCommand(), a.tokenDeleteCommand())
@@ -32,14 +33,7 @@ authority.dir in its configuration.`,
 const registryHostHelp = "name or IP address under which the embedded registry serves its network; can be repeated " +
 	"(default: only its machine can pull)"
 
-func (a *app) tokenCreateCommand() *cobra.Command {
-	var ttl, certTTL days
-	var helm helmLine
-	req := &adminv1.CreateTokenRequest{}
-	cmd := &cobra.Command{
-		Use:   "create (--group GROUP --site SITE | --standby --site SITE | --user USER)",
-		Short: "Print the command with which a new site or user joins",
-		Long: `Print one line to run on the machine of the new site. The token in it works once, and only for this site.
+const tokenCreateLong = `Print one line to run on the machine of the new site. The token in it works once, and only for this site.
 The group may be new. If it exists, the site becomes another member of it.
 
 A site that lost its disk, or whose certificate was revoked, joins again in the same way.
@@ -54,22 +48,41 @@ With --standby, the site keeps a copy of the catalog and of the keys of headquar
 replace it: see docs/standby.md.
 
 With --user, the line gives a person or a pipeline a certificate. Only an admin of headquarters can create it.
-The access file decides which roles the user has.`,
+The access file decides which roles the user has.
+
+With --reporter, it prints a token for "fanoutctl report" instead. That can only report, only to --group or else
+to the agent's own group, and does not expire.`
+
+func (a *app) tokenCreateCommand() *cobra.Command {
+	var ttl, certTTL days
+	var helm helmLine
+	var reporter string
+	req := &adminv1.CreateTokenRequest{}
+	cmd := &cobra.Command{
+		Use:   "create (--group GROUP --site SITE | --standby --site SITE | --user USER | --reporter NAME)",
+		Short: "Print the command with which a new site or user joins",
+		Long:  tokenCreateLong,
 		Example: `  fanoutctl token create --group hq/guangdong --site gd-a --registry-host gd.example.com
   fanoutctl token create --group hq/guangdong/shenzhen --site sz-0 --registry-host sz.example.com \
     --helm --image hq.example.com:5000/infra/fanout:1
   fanoutctl token create --user carol
+  fanoutctl token create --reporter shop --group hq/guangdong/shenzhen > reporter.token
   ssh gd-a.example.com "$(fanoutctl token create --group hq/guangdong --site gd-a --ttl 1h)"`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		PreRun: func(cmd *cobra.Command, _ []string) {
 			if req.Standby {
 				require(cmd, "site")
-			} else if req.User == "" {
+			} else if req.User == "" && reporter == "" {
 				require(cmd, "group", "site")
 			}
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if reporter != "" {
+				return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+					return a.printReporterToken(ctx, c, reporter, req.Group)
+				})
+			}
 			switch forSite := req.Group != "" || req.Site != "" || len(req.RegistryHosts) > 0; {
 			case req.User != "" && forSite:
 				return wrongUsage("--user can't be used with --group, --site or --registry-host", "The access file limits a user to groups.")
@@ -99,6 +112,10 @@ The access file decides which roles the user has.`,
 	cmd.Flags().BoolVar(&req.Standby, "standby", false, "make the site a standby, which gets the keys of headquarters")
 	for _, other := range []string{"user", "registry-host", "helm"} {
 		cmd.MarkFlagsMutuallyExclusive("standby", other)
+	}
+	cmd.Flags().StringVar(&reporter, "reporter", "", "name of a reporter, instead of a site")
+	for _, other := range []string{"site", "user", "standby", "registry-host", "helm", "ttl", "cert-ttl"} {
+		cmd.MarkFlagsMutuallyExclusive("reporter", other)
 	}
 	a.completeFlag(cmd, "group", a.completeGroups)
 	return cmd
@@ -156,50 +173,79 @@ func (a *app) createToken(ctx context.Context, c *client.Client, req *adminv1.Cr
 }
 
 func (a *app) tokenListCommand() *cobra.Command {
-	return &cobra.Command{
+	var group string
+	cmd := &cobra.Command{
 		Use: "list", Short: "List the tokens that have not expired", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
-		Long:    "List the tokens that have not expired, and whether they were used. The tokens themselves are not stored.",
-		Example: "  fanoutctl token list",
+		Long: `List the tokens that have not expired, and whether they were used. The tokens themselves are not stored.
+Headquarters has those of sites and users. Each group has those of its own reporters.`,
+		Example: "  fanoutctl token list\n  fanoutctl token list --group hq/guangdong/shenzhen",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := listTokens(ctx, c)
+				r, err := listTokens(ctx, c, group)
 				if err != nil {
 					return err
+				}
+				if group == "" && grouppath.Parent(r.GetGroup()) != "" {
+					fmt.Fprintln(a.stderr, "This group has only the tokens of its reporters. For those of sites and users, ask headquarters.")
 				}
 				return a.print(view.TokensOf(r))
 			})
 		},
 	}
+	cmd.Flags().StringVar(&group, "group", "", "list the tokens of this group's reporters instead")
+	a.completeFlag(cmd, "group", a.completeGroups)
+	return cmd
 }
 
-func listTokens(ctx context.Context, c *client.Client) (*adminv1.TokensResponse, error) {
-	return client.Call(ctx, c.Tokens, &adminv1.TokensRequest{})
+func listTokens(ctx context.Context, c *client.Client, group string) (*adminv1.TokensResponse, error) {
+	r, err := client.Call(ctx, c.Tokens, &adminv1.TokensRequest{Group: group})
+	if err == nil && group != "" && r.GetGroup() == "" {
+		return nil, &advice.Problem{What: "the root of headquarters is too old for --group", Hint: "Upgrade the agents of headquarters."}
+	}
+	return r, err
 }
 
 func (a *app) tokenDeleteCommand() *cobra.Command {
-	return &cobra.Command{
+	var group string
+	cmd := &cobra.Command{
 		Use: "delete ID", Short: "Delete a token", Args: args(1, 1, "the ID of a token"), ValidArgsFunction: cobra.NoFileCompletions,
 		Long: `Delete the token with an ID from "fanoutctl token list". A site that has used it stays: see "fanoutctl member
-remove".`,
+remove". A reporter that has it can report no more.`,
 		Example: "  fanoutctl token delete 3f9a01c2de",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-				r, err := listTokens(ctx, c)
+				r, err := listTokens(ctx, c, group)
 				if err != nil {
 					return err
 				}
-				for _, t := range r.GetTokens() {
-					if join.TokenID(t.GetKey()) != args[0] {
-						continue
-					}
-					req := &adminv1.DeleteTokenRequest{Key: t.GetKey(), Group: t.GetGroup()}
-					if _, err := client.Call(ctx, c.DeleteToken, req); err != nil {
-						return err
-					}
-					return a.print(view.DeletedToken{SchemaVersion: view.SchemaVersion, ID: args[0]})
+				req := tokenDeletion(r, args[0])
+				if req == nil {
+					return &advice.Problem{What: "there is no token " + args[0] + "; it may have ended",
+						Hint: "For the token of a reporter, add --group. To list the tokens, run: fanoutctl token list"}
 				}
-				return &advice.Problem{What: "there is no token " + args[0] + "; it may have ended", Hint: "To list the tokens, run: fanoutctl token list"}
+				if _, err := client.Call(ctx, c.DeleteToken, req); err != nil {
+					return err
+				}
+				return a.print(view.DeletedToken{SchemaVersion: view.SchemaVersion, ID: args[0]})
 			})
 		},
 	}
+	cmd.Flags().StringVar(&group, "group", "", "group of the reporter that has the token (default: that of the agent)")
+	a.completeFlag(cmd, "group", a.completeGroups)
+	return cmd
+}
+
+// tokenDeletion returns the request that deletes a token, or nil if the list has none with that ID.
+func tokenDeletion(list *adminv1.TokensResponse, id string) *adminv1.DeleteTokenRequest {
+	for _, t := range list.GetTokens() {
+		if join.TokenID(t.GetKey()) == id {
+			return &adminv1.DeleteTokenRequest{Key: t.GetKey(), Group: t.GetGroup()}
+		}
+	}
+	for _, t := range list.GetReporters() {
+		if join.TokenID(t.GetKey()) == id {
+			return &adminv1.DeleteTokenRequest{Key: t.GetKey(), Group: list.GetGroup(), Reporter: true}
+		}
+	}
+	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // Agents is a set of agents, as the agent that is called sees them.
@@ -125,10 +126,10 @@ var Methods = map[string]Method{
 	adminService + "AcceptEpoch":  {Agents: Members, Verb: Operate},
 	adminService + "AcceptClock":  {Verb: Operate},
 	adminService + "Revoke":       {Agents: Members, Verb: Operate, VerbOf: revokeVerb},
-	adminService + "CreateToken":  {Agents: Members, Verb: Operate, VerbOf: tokenVerb},
+	adminService + "CreateToken":  {Agents: Members | Above, Verb: Operate, VerbOf: tokenVerb},
 	adminService + "TakeOver":     {Agents: Members, Verb: Administer},
-	adminService + "Tokens":       {Agents: Members, Verb: View},
-	adminService + "DeleteToken":  {Agents: Members, Verb: Operate},
+	adminService + "Tokens":       {Agents: Members | Above, Verb: View},
+	adminService + "DeleteToken":  {Agents: Members | Above, Verb: Operate},
 
 	seedService + "ListSeed":   {Agents: Members, Verb: View},
 	seedService + "ReadSeed":   {Verb: Publish, Reads: true}, // only this role is limited to repositories
@@ -196,7 +197,16 @@ func tokenVerb(request any) Verb {
 	if r, ok := request.(interface{ GetStandby() bool }); ok && r.GetStandby() {
 		return Administer
 	}
+	if r, ok := request.(reporterRequest); ok && r.GetReporter() != nil && r.GetSite() == "" {
+		return Operate // also at headquarters, since a reporter gets none of its keys
+	}
 	return newSiteVerb(request)
+}
+
+// reporterRequest is a request that may be for the token of a reporter.
+type reporterRequest interface {
+	GetReporter() *catalogv1.ReporterToken
+	GetSite() string
 }
 
 // allowVerb: the subscription of a group is up to those who operate it.

@@ -193,6 +193,13 @@ func (f *actors) acts() []act {
 func (f *actors) actsOnGroups() []act {
 	var former *joinedSite
 	return []act{
+		{method: "ReportCluster", event: "ClusterRetired", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
+			if _, err := c.ReportCluster(ctx, &adminv1.ReportClusterRequest{Cluster: "shop"}); err != nil {
+				return err
+			}
+			_, err := c.ReportCluster(ctx, &adminv1.ReportClusterRequest{Cluster: "shop", Retire: true})
+			return err
+		}},
 		{method: "AddMember", event: "MemberAdded", call: func(ctx context.Context, c adminv1.AdminServiceClient) error {
 			_, err := c.AddMember(ctx, &adminv1.AddMemberRequest{Site: "hq-z", RaftAddress: freeAddr(f.t), Again: true})
 			return err

@@ -259,6 +259,9 @@ func (a *Agent) load(incarnation string) error {
 	if a.trust, err = setup.LoadTrust(cfg, a.Logger); err != nil {
 		return err
 	}
+	if err := setup.CheckReporterToken(cfg); err != nil {
+		return err
+	}
 	if cfg.Webhook.SecretFile != "" {
 		secret, err := files.ReadFile(cfg.Webhook.SecretFile)
 		if err != nil {

@@ -32,6 +32,7 @@ import (
 	"github.com/fanout-io/fanout/internal/transport/liveness"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/reporters"
 	"github.com/fanout-io/fanout/pkg/agent/internal/setup"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -119,7 +120,9 @@ func (a *Agent) serve(ctx context.Context, g *errgroup.Group, l listeners) {
 	if a.Identity != nil {
 		open := issuer.NewOpen(a.Identity, a.issuer, a.handshakeTimeout())
 		g.Go(func() error { return open.Run(ctx) })
-		others := []*alpn.Port{open.Port}
+		reports := reporters.New(a.listenerAdmin, a.member.Catalog, a.Config.Reporter.TokenFile, a.handshakeTimeout())
+		g.Go(func() error { return reports.Run(ctx) })
+		others := []*alpn.Port{open.Port, reports.Port}
 		if a.Login != nil {
 			logins := alpn.NewPort(login.Protocol, a.Identity.LoginServerTLS())
 			a.serveGRPC(ctx, g, logins, append(transfer.ServerOptions(), a.loginOptions()...), guard.Login)

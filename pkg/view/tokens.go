@@ -54,7 +54,8 @@ type Tokens struct {
 	Tokens        []Token `json:"tokens"`
 }
 
-// Token lets a site join, or the user whose Site is "user/NAME".
+// Token lets a site join, or the user whose Site is "user/NAME". If Site is "reporter/NAME", it lets a cluster report,
+// and neither ends nor gets used up.
 type Token struct {
 	ID        string     `json:"id"`
 	Group     string     `json:"group"`
@@ -71,6 +72,10 @@ func TokensOf(r *adminv1.TokensResponse) Tokens {
 		doc.Tokens = append(doc.Tokens, Token{ID: join.TokenID(t.GetKey()), Group: t.GetGroup(), Site: t.GetSite(),
 			EndsAt: moment(t.GetEndsAt()), CreatedBy: t.GetCreatedBy(), Used: len(t.GetUsedBy()) > 0})
 	}
+	for _, t := range r.GetReporters() {
+		doc.Tokens = append(doc.Tokens, Token{ID: join.TokenID(t.GetKey()), Group: r.GetGroup(), Site: "reporter/" + t.GetName(),
+			CreatedBy: t.GetCreatedBy()})
+	}
 	return doc
 }
 
@@ -81,11 +86,14 @@ func (d Tokens) Text(s Style) string {
 	}
 	rows := make([][]cell, 0, len(d.Tokens))
 	for _, t := range d.Tokens {
-		used := "no"
+		used, ends := "no", stamp(t.EndsAt)
 		if t.Used {
 			used = "yes"
 		}
-		rows = append(rows, []cell{plain(t.ID), plain(t.Group), plain(t.Site), plain(used), plain(stamp(t.EndsAt)), plain(t.CreatedBy)})
+		if t.EndsAt == nil {
+			used, ends = "-", "never"
+		}
+		rows = append(rows, []cell{plain(t.ID), plain(t.Group), plain(t.Site), plain(used), plain(ends), plain(t.CreatedBy)})
 	}
 	return table(s, []string{"ID", "GROUP", "SITE", "USED", "ENDS", "CREATED BY"}, rows)
 }

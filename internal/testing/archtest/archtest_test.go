@@ -50,7 +50,7 @@ var agentLayers = []string{
 	"replicate/queue site/naming site/desired site/member api/calls api/peers status/faults status/bugreport",
 	"status/causes api/guard api/route setup",
 	"site/refs site/clusters site/datadir site/timesync telemetry",
-	"site/boot site/local site/space link/budgets api/issuer",
+	"site/boot site/local site/space link/budgets api/issuer api/reporters",
 	"status site/sharing site/projects site/pulls replicate/history replicate/source",
 	"retention/holds retention/leftovers",
 	"replicate/deliver replicate/publish replicate/audit replicate/deltas retention/purge retention/expiry rollout link/traffic",

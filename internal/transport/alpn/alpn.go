@@ -54,7 +54,8 @@ func (a addr) String() string { return string(a) }
 // Conn is a connection of a Port.
 type Conn struct {
 	net.Conn
-	raw net.Conn
+	State tls.ConnectionState
+	raw   net.Conn
 }
 
 // NetConn returns the connection below TLS.
@@ -92,7 +93,7 @@ func (s *split) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, e
 				continue
 			}
 			select {
-			case p.conns <- &Conn{conn, raw}:
+			case p.conns <- &Conn{conn, t.State, raw}:
 			case <-p.closed:
 				_ = raw.Close()
 			}

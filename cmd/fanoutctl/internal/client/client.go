@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/internal/auth/reporter"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/identity"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -121,7 +122,8 @@ func (a Address) Loopback() bool {
 type Config struct {
 	Servers        Addresses        // at least one
 	Identity       *identity.Source // nil: no certificate
-	Login          *Login           // used instead of a certificate; without either, there is no TLS
+	Login          *Login           // used instead of a certificate
+	Reporter       reporter.Token   // used instead of either; without any of them, there is no TLS
 	ConnectTimeout time.Duration    // 0 means the default
 	// Known are the members that earlier commands have learned. They are asked after Servers.
 	Known userconf.Members
@@ -160,7 +162,7 @@ func (l *Login) GetRequestMetadata(ctx context.Context, _ ...string) (map[string
 func (l *Login) RequireTransportSecurity() bool { return true }
 
 // plain reports whether the connection has no TLS.
-func (c *Config) plain() bool { return c.Identity == nil && c.Login == nil }
+func (c *Config) plain() bool { return c.Identity == nil && c.Login == nil && c.Reporter == "" }
 
 // Client is a client of a group. It connects with the first call, and is safe for concurrent use.
 type Client struct {

@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/userconf"
+	"github.com/fanout-io/fanout/internal/auth/reporter"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/transport/callerr"
 	"github.com/fanout-io/fanout/internal/transport/proxydial"
@@ -68,6 +69,9 @@ func (c *Client) Explain(err error) error {
 	case codes.Unimplemented:
 		return problem("the agent at "+server+" does not support this command: "+message, "It may be older than fanoutctl; to compare the versions, run: fanoutctl version")
 	case codes.Unauthenticated:
+		if c.cfg.Reporter != "" {
+			return problem(message, unknownTokenHint)
+		}
 		if c.cfg.Login != nil {
 			return problem(message, "Run: fanoutctl login")
 		}
@@ -99,6 +103,10 @@ func (m *member) unreachable(server string, err error) error {
 	)
 	handshakeFailed := errors.Is(cause, callerr.ErrClosed) || errors.Is(cause, callerr.ErrProtocol)
 	switch {
+	case errors.Is(cause, reporter.ErrUnknownToken):
+		return problem("the agent at "+server+" does not know this token", unknownTokenHint)
+	case errors.Is(cause, reporter.ErrNoReporters):
+		return problem(server+" takes no tokens of reporters", "Upgrade its agent. If a proxy is in front of it, that must pass TLS through.")
 	case errors.As(cause, &stranger):
 		return problem(stranger.Error(), "All addresses must be those of one group's members.")
 	case errors.As(cause, &other):
@@ -169,3 +177,6 @@ func isTimeout(err error) bool {
 
 // mayWait follows the advice for an agent that does not listen.
 const mayWait = " If it runs, 'fanoutd --config FILE --ready' says what it waits for."
+
+const unknownTokenHint = "It was deleted, or is for another group, or the group has lost its data. Compare it with " +
+	"reporter.tokenFile of the agent, or create a new one: fanoutctl token create --reporter NAME --group GROUP"

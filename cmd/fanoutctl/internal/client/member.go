@@ -45,6 +45,8 @@ func newMember(cfg *Config, addr Address, allow func(*member, identity.ID) error
 	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(m.unary), grpc.WithChainStreamInterceptor(m.stream)}
 	switch {
 	case addr.Socket != "":
+	case cfg.Reporter != "":
+		creds = credentials.NewTLS(cfg.Reporter.ClientTLS())
 	case cfg.Identity != nil:
 		creds = credentials.NewTLS(cfg.Identity.ClientTLS(accept))
 	case cfg.Login != nil:

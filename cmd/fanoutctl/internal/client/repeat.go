@@ -39,6 +39,8 @@ func repeatable(method string, req any) bool {
 		return true
 	case *adminv1.ChangePullAccountRequest: // the client makes the hash, and an account gets it once
 		return req.GetHash() != nil
+	case *adminv1.ReportClusterRequest: // a report replaces the last one
+		return !req.GetRetire()
 	case *adminv1.VerifyRequest: // a repair writes only what is still wrong
 		return true
 	case *adminv1.StartRolloutRequest:
@@ -98,6 +100,8 @@ func checkCommand(method string) string {
 		return "fanoutctl links"
 	case "ChangePullAccount":
 		return "fanoutctl pull-account list"
+	case "ReportCluster":
+		return "fanoutctl events"
 	case "DeleteToken":
 		return "fanoutctl token list"
 	case "SetFreeze", "ForgetGroup", "AcceptEpoch", "AcceptClock":

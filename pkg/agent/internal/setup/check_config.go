@@ -36,7 +36,7 @@ func Check(cfg *config.Config, anyTime bool) error {
 	_, initialErr := LoadInitialAccess(cfg)
 	return errors.Join(identityErr, certErr, accessErr, loginErr, trustErr, initialErr, checkPaths(cfg),
 		checkRegistryConfig(cfg.Registry),
-		checkTreeConfig(cfg))
+		checkTreeConfig(cfg), CheckReporterToken(cfg))
 }
 
 // Warnings returns the settings with which an agent starts, but does not work as the file intends.

@@ -16,7 +16,7 @@ func readableSecrets(cfg *config.Config) (warnings []config.Warning) {
 	files := []secret{
 		{"tls.key", cfg.TLS.Key}, {"http.tls.key", cfg.HTTP.TLS.Key},
 		{"registry.tls.key", cfg.Registry.TLS.Key}, {"registry.passwordFile", cfg.Registry.PasswordFile},
-		{"webhook.secretFile", cfg.Webhook.SecretFile},
+		{"webhook.secretFile", cfg.Webhook.SecretFile}, {"reporter.tokenFile", cfg.Reporter.TokenFile},
 	}
 	for _, n := range cfg.Notify {
 		files = append(files, secret{"notify", n.URLFile}, secret{"notify", n.SecretFile})

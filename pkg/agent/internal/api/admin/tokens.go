@@ -34,6 +34,10 @@ const tokenValid = 24 * time.Hour
 func (s *AccessHandlers) CreateToken(
 	ctx context.Context, req *adminv1.CreateTokenRequest,
 ) (*adminv1.CreateTokenResponse, error) {
+	if req.GetReporter() != nil {
+		return atReportersGroup(ctx, s.Base, req.GetGroup(), route.ChangeCatalog, req, adminv1.AdminServiceClient.CreateToken,
+			s.createReporterToken)
+	}
 	return atHeadquarters(ctx, s.Base, "create tokens", route.ChangeCatalog, req, adminv1.AdminServiceClient.CreateToken,
 		s.createToken)
 }
@@ -124,13 +128,21 @@ func (s *AccessHandlers) awaitAddressesAbove(ctx context.Context, group string) 
 
 // Tokens implements adminv1.AdminServiceServer. People see the tokens of the groups that they may view.
 func (s *AccessHandlers) Tokens(ctx context.Context, req *adminv1.TokensRequest) (*adminv1.TokensResponse, error) {
+	if req.GetGroup() != "" || !s.Config.Headquarters() {
+		return s.listReporterTokens(ctx, req)
+	}
 	return atHeadquarters(ctx, s.Base, "list tokens", route.ReadCatalog, req, adminv1.AdminServiceClient.Tokens,
 		func(ctx context.Context, _ *adminv1.TokensRequest, _ string) (*adminv1.TokensResponse, error) {
 			now, snap := s.Env.Now(), s.Node.Catalog()
-			return &adminv1.TokensResponse{Tokens: slices.DeleteFunc(snap.Tokens(), func(t *catalogv1.JoinToken) bool {
+			resp := &adminv1.TokensResponse{Group: s.Config.Group}
+			resp.Tokens = slices.DeleteFunc(snap.Tokens(), func(t *catalogv1.JoinToken) bool {
 				return !t.GetEndsAt().AsTime().After(now) || issuer.Void(snap.Access(), t) != "" ||
 					guard.Allow(ctx, access.Action{Verb: access.View, Group: t.GetGroup()}) != nil
-			})}, nil
+			})
+			if guard.Allow(ctx, access.Action{Verb: access.View}) == nil {
+				resp.Reporters = s.reporterTokens()
+			}
+			return resp, nil
 		})
 }
 
@@ -138,6 +150,10 @@ func (s *AccessHandlers) Tokens(ctx context.Context, req *adminv1.TokensRequest)
 func (s *AccessHandlers) DeleteToken(
 	ctx context.Context, req *adminv1.DeleteTokenRequest,
 ) (*adminv1.DeleteTokenResponse, error) {
+	if req.GetReporter() {
+		return atReportersGroup(ctx, s.Base, req.GetGroup(), route.ChangeCatalog, req, adminv1.AdminServiceClient.DeleteToken,
+			s.deleteReporterToken)
+	}
 	return atHeadquarters(ctx, s.Base, "delete tokens", route.ChangeCatalog, req, adminv1.AdminServiceClient.DeleteToken,
 		func(ctx context.Context, req *adminv1.DeleteTokenRequest, actor string) (*adminv1.DeleteTokenResponse, error) {
 			tokens := s.Node.Catalog().Tokens()

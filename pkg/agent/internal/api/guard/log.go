@@ -31,6 +31,9 @@ func (g *Guard) begin(
 	if verb == "" && (c.Agent.Site != "" || status.Code(refusal) != codes.PermissionDenied) {
 		return none // agents call it all the time; a person who tries to is refused
 	}
+	if r, ok := req.(*adminv1.ReportClusterRequest); ok && refusal == nil && !r.GetRetire() {
+		return none // each cluster reports every few seconds
+	}
 	entry := calls.Call{User: c.Name, Identity: c.identity, Action: method[strings.LastIndexByte(method, '/')+1:], Subjects: g.subjects(req)}
 	if len(entry.Subjects) == 0 {
 		entry.Subjects = []string{g.Group}
@@ -91,6 +94,9 @@ func details(req any) (what, reason string) {
 	if r, ok := req.(interface{ GetUndo() bool }); ok && r.GetUndo() {
 		what += " undo"
 	}
+	if r, ok := req.(interface{ GetRetire() bool }); ok && r.GetRetire() {
+		what += " retire"
+	}
 	if r, ok := req.(interface{ GetReason() string }); ok {
 		reason = r.GetReason()
 	}
@@ -143,6 +149,11 @@ func (g *Guard) subjects(req any) (out []string) {
 	switch r := req.(type) {
 	case *adminv1.CreateTokenRequest:
 		out = append(out, r.GetRegistryHosts()...)
+		if t := r.GetReporter(); t != nil {
+			out = append(out, "reporter/"+t.GetName())
+		}
+	case *adminv1.ReportClusterRequest:
+		out = append(out, r.GetCluster())
 	case *adminv1.SetFreezeRequest:
 		out = append(out, r.GetException().GetRollout())
 	case *adminv1.StartRolloutRequest:

@@ -31,6 +31,7 @@ func NewRedactor(cfg *config.Config, e *env.Env) *Redactor {
 	s.addLogin(cfg.Registry.Username, readSecret(cfg.Registry.PasswordFile))
 	s.addLogin(cfg.OIDC.ClientID, readSecret(cfg.OIDC.ClientSecretFile))
 	s.addHeader(readSecret(cfg.Webhook.SecretFile))
+	s.addHeader(readSecret(cfg.Reporter.TokenFile))
 	for _, n := range cfg.Notify {
 		s.addWebhook(cmp.Or(readSecret(n.URLFile), n.URL))
 		s.addHeader(readSecret(n.SecretFile))

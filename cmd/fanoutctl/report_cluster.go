@@ -1,0 +1,186 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/auth/reporter"
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// reportFlags are the flags of "report".
+type reportFlags struct {
+	cluster, tokenFile string
+	ttl                time.Duration
+
+	healthy, starting, failing []string
+	reason                     string
+	empty, retire              bool
+}
+
+func (a *app) reportCommand() *cobra.Command {
+	var r reportFlags
+	cmd := &cobra.Command{
+		Use:   "report",
+		Short: "Tell a site which images run at a cluster",
+		Long: `Tell your own site which images run at a cluster, and whether they are healthy. A cluster is any place that
+runs images, such as a machine with Compose or Podman. Waves with "await: healthy" wait for these reports.
+
+A report replaces the last one of its cluster, so name ALL images in one command. Repeat it before --ttl is over.
+If an image is named twice, the worse state counts. One that could not be pulled needs no digest.
+
+It needs a token from "fanoutctl token create --reporter", the role operator, or the agent's socket.`,
+		Example: `  fanoutctl report --healthy shop/web@$WEB --failing shop/db@$DB --reason 'exit code 1'
+  fanoutctl report --server sz-a.example.com:7400 --token-file reporter.token --empty
+  fanoutctl report --cluster till-3 --retire`,
+		Args:              noArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
+		RunE:              func(cmd *cobra.Command, _ []string) error { return a.reportOnce(cmd.Context(), &r) },
+	}
+	f := cmd.Flags()
+	f.StringVar(&r.cluster, "cluster", "", "name of the cluster, unique in its group (default: the host name)")
+	f.StringVar(&r.tokenFile, "token-file", "", "file with the token of a reporter, instead of a certificate")
+	durationFlag(f, &r.ttl, "ttl", "how long the report counts, up to 1h (default 3m)")
+	f.StringArrayVar(&r.healthy, "healthy", nil, "image that runs well, as `NAME@DIGEST`; can be repeated")
+	f.StringArrayVar(&r.starting, "starting", nil, "image that is not ready yet, as `NAME@DIGEST`; can be repeated")
+	f.StringArrayVar(&r.failing, "failing", nil, "image that crashes or can't be pulled, as `NAME@DIGEST`; can be repeated")
+	f.StringVar(&r.reason, "reason", "", "why the images are starting or failing")
+	f.BoolVar(&r.empty, "empty", false, "report that nothing runs at the cluster now")
+	f.BoolVar(&r.retire, "retire", false, "report that the cluster is gone, so that no wave waits for it")
+	return cmd
+}
+
+// reportOnce sends the report that the flags describe.
+func (a *app) reportOnce(ctx context.Context, r *reportFlags) error {
+	req, err := r.request()
+	if err != nil {
+		return err
+	}
+	if req.Images, err = r.images(); err != nil {
+		return err
+	}
+	resp, err := a.sendReport(ctx, r.tokenFile, req)
+	if err != nil {
+		return err
+	}
+	doc := sentReport{
+		SchemaVersion: view.SchemaVersion, Group: resp.GetGroup(), Cluster: req.Cluster, Retired: r.retire,
+		Healthy: len(r.healthy), Starting: len(r.starting), Failing: len(r.failing), Dropped: resp.GetDropped(),
+	}
+	if len(doc.Dropped) > 0 && len(req.Images) > 0 {
+		a.printWarnings([]string{"the last report also had " + strings.Join(doc.Dropped, ", ") +
+			". This one replaces it, so name all images of the cluster in one command."})
+	}
+	return a.print(doc)
+}
+
+// request returns a report without images.
+func (r *reportFlags) request() (*adminv1.ReportClusterRequest, error) {
+	req := &adminv1.ReportClusterRequest{Cluster: r.cluster, Retire: r.retire}
+	if req.Cluster == "" {
+		req.Cluster, _ = os.Hostname() // an empty name is refused below
+	}
+	if err := running.CheckCluster(req.Cluster); err != nil {
+		return nil, wrongUsage(err.Error(), "Set the name with --cluster.")
+	}
+	if r.ttl < 0 || r.ttl > running.MaxTTL {
+		return nil, wrongUsage(fmt.Sprintf("a report can't count for %v", r.ttl), "Set --ttl to an hour or less, and repeat the report.")
+	}
+	if r.ttl != 0 {
+		req.Ttl = durationpb.New(r.ttl)
+	}
+	return req, nil
+}
+
+// images returns the images that the flags name. A script that has failed to list any must not report that none runs.
+func (r *reportFlags) images() (images []*adminv1.ReportedImage, _ error) {
+	for _, flag := range []struct {
+		state, reason string
+		refs          []string
+	}{{running.Healthy, "", r.healthy}, {running.Starting, r.reason, r.starting}, {running.Failing, r.reason, r.failing}} {
+		for _, ref := range flag.refs {
+			name, digest, _ := strings.Cut(ref, "@")
+			im := &adminv1.ReportedImage{Name: name, Digest: digest, State: flag.state, Reason: running.ShortText(flag.reason)}
+			if _, err := running.ReadImage(im); err != nil {
+				return nil, wrongUsage("--"+flag.state+": "+err.Error(), "Write NAME@DIGEST, and repeat the flag for each image.")
+			}
+			images = append(images, im)
+		}
+	}
+	saysNone := r.empty || r.retire
+	switch {
+	case len(images) == 0 && !saysNone:
+		return nil, wrongUsage("the report names no image",
+			"Name all images with --healthy, --starting and --failing. If nothing runs here, use --empty or --retire.")
+	case len(images) > 0 && saysNone:
+		return nil, wrongUsage("--empty and --retire say that nothing runs, but the report names images", "Leave out one or the other.")
+	}
+	return images, nil
+}
+
+// sendReport sends a report over a new connection, and reads the files for that again. So a reporter can call it for years.
+// Without a token, it connects as other commands do.
+func (a *app) sendReport(ctx context.Context, tokenFile string, req *adminv1.ReportClusterRequest) (*adminv1.ReportClusterResponse, error) {
+	c, err := a.connectReporter(tokenFile)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	ctx, cancel := a.bounded(ctx)
+	defer cancel()
+	resp, err := client.Call(ctx, c.ReportCluster, req)
+	return resp, explain(ctx, c, err)
+}
+
+func (a *app) connectReporter(tokenFile string) (*client.Client, error) {
+	if tokenFile == "" {
+		return a.connect()
+	}
+	token, err := reporter.ReadToken(tokenFile)
+	if err != nil {
+		return nil, &advice.Problem{What: "--token-file: " + err.Error(), Err: err,
+			Hint: "To get a token, run: fanoutctl token create --reporter NAME --group GROUP"}
+	}
+	t, err := a.target()
+	if err != nil {
+		return nil, err
+	}
+	if t.isSocket() {
+		return nil, wrongUsage("--token-file needs the address of an agent", "Set --server HOST:PORT. The agent's socket needs no token.")
+	}
+	cfg := a.clientConfig(t)
+	cfg.Reporter, cfg.Note = token, nil // a note about a member that is down would come with each report
+	return client.New(cfg)
+}
+
+// sentReport is the document of "report".
+type sentReport struct {
+	SchemaVersion int      `json:"schemaVersion"`
+	Group         string   `json:"group"`
+	Cluster       string   `json:"cluster"`
+	Healthy       int      `json:"healthy"`
+	Starting      int      `json:"starting"`
+	Failing       int      `json:"failing"`
+	Dropped       []string `json:"dropped,omitempty"`
+	Retired       bool     `json:"retired,omitempty"`
+}
+
+// Text returns the result in one line.
+func (d sentReport) Text(view.Style) string {
+	cluster := "cluster " + d.Cluster + " of " + screen.Clean(d.Group)
+	if d.Retired {
+		return cluster + " is retired\n"
+	}
+	return fmt.Sprintf("%s: %d healthy, %d starting, %d failing\n", cluster, d.Healthy, d.Starting, d.Failing)
+}

@@ -1,0 +1,36 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/auth/reporter"
+	"github.com/fanout-io/fanout/pkg/join"
+	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+)
+
+// printReporterToken creates the token of a reporter. Only the token goes to stdout, so that it can be written to a file.
+func (a *app) printReporterToken(ctx context.Context, c *client.Client, name, group string) error {
+	token := reporter.NewToken()
+	req := &adminv1.CreateTokenRequest{Group: group, Reporter: token.Stored(name)}
+	r, err := client.Call(ctx, c.CreateToken, req)
+	if err != nil {
+		return err
+	}
+	doc := view.NewToken{
+		SchemaVersion: view.SchemaVersion, ID: join.TokenID(req.Reporter.Key), Group: r.GetToken().GetGroup(),
+		Site: "reporter/" + name, Token: string(token),
+		Command: "fanoutctl report --server " + strings.Join(r.GetAddresses(), ",") + " --token-file reporter.token",
+	}
+	if a.flags.output != "table" {
+		return a.print(doc)
+	}
+	fmt.Fprintf(a.stderr, "Token %s can report to %s. It is shown only now.\nSave it as reporter.token, and run:\n  %s %s\n",
+		doc.ID, screen.Clean(doc.Group), screen.Clean(doc.Command), "--healthy NAME@DIGEST")
+	_, err = fmt.Fprintln(a.stdout, token)
+	return err
+}

@@ -1,0 +1,121 @@
+package admin
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/pkg/access"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
+	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/join"
+)
+
+// atReportersGroup answers a call at the root of the group that has the tokens: this one, or one below it.
+func atReportersGroup[Req, Res any](
+	ctx context.Context, s *Base, group string, how route.Call, req *Req, call route.Method[Req, Res],
+	here func(ctx context.Context, req *Req, actor string) (*Res, error),
+) (*Res, error) {
+	actor, err := s.actor(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if group != "" && group != s.Config.Group {
+		return atGroupBelow(ctx, s, actor, "manage the reporters of", group, req, call, func(*Res) {})
+	}
+	return route.AtRoot(ctx, s.Router, actor, how, req, call, func(ctx context.Context) (*Res, error) { return here(ctx, req, actor) })
+}
+
+func (s *AccessHandlers) createReporterToken(
+	ctx context.Context, req *adminv1.CreateTokenRequest, actor string,
+) (*adminv1.CreateTokenResponse, error) {
+	group := s.Config.Group
+	switch {
+	case req.GetSite() != "" || req.GetUser() != "": // the guard has checked the role for the group of that site
+		return nil, status.Error(codes.InvalidArgument, "the token of a reporter names no site and no user")
+	case s.Identity == nil:
+		return nil, status.Errorf(codes.FailedPrecondition, "%s uses no TLS, so a reporter on its machine needs no token", group)
+	case !s.Node.WaitForLevel(ctx, running.Level):
+		return nil, status.Errorf(codes.FailedPrecondition, "group %s takes no reports yet: upgrade all its agents", group)
+	}
+	asked := req.GetReporter()
+	t := &catalogv1.ReporterToken{
+		Name: asked.GetName(), Key: asked.GetKey(), AgentSeed: asked.GetAgentSeed(),
+		CreatedBy: actor, CreatedAt: timestamppb.New(s.Env.Now()),
+	}
+	if err := s.setReporterToken(ctx, &catalogv1.SetReporterToken{Token: t}, actor); err != nil {
+		return nil, err
+	}
+	s.Events.Normal("TokenCreated", "", s.describeReporterToken(t, actor))
+
+	resp := &adminv1.CreateTokenResponse{Token: &catalogv1.JoinToken{Key: t.Key, Group: group}}
+	for _, m := range s.Node.Catalog().Members() {
+		if addr := m.GetFabricAddress(); addr != "" {
+			resp.Addresses = append(resp.Addresses, addr)
+		}
+	}
+	return resp, nil
+}
+
+func (s *AccessHandlers) deleteReporterToken(
+	ctx context.Context, req *adminv1.DeleteTokenRequest, actor string,
+) (*adminv1.DeleteTokenResponse, error) {
+	tokens := s.reporterTokens()
+	i := slices.IndexFunc(tokens, func(t *catalogv1.ReporterToken) bool { return bytes.Equal(t.GetKey(), req.GetKey()) })
+	if i < 0 {
+		return nil, status.Errorf(codes.NotFound, "no reporter of %s has this token", s.Config.Group)
+	}
+	if err := s.setReporterToken(ctx, &catalogv1.SetReporterToken{Token: tokens[i], Delete: true}, actor); err != nil {
+		return nil, err
+	}
+	s.Events.Normal("TokenDeleted", "", s.describeReporterToken(tokens[i], actor))
+	return &adminv1.DeleteTokenResponse{}, nil
+}
+
+func (s *AccessHandlers) setReporterToken(ctx context.Context, set *catalogv1.SetReporterToken, actor string) error {
+	err := s.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_SetReporterToken{SetReporterToken: set}})
+	if errors.Is(err, catalog.ErrUnchanged) {
+		return nil
+	}
+	return changeStatus(err)
+}
+
+func (s *AccessHandlers) describeReporterToken(t *catalogv1.ReporterToken, actor string) string {
+	return fmt.Sprintf("%s for the reporter %s of %s, by %s", join.TokenID(t.GetKey()), t.GetName(), s.Config.Group, actor)
+}
+
+// listReporterTokens answers a request that is not about join tokens.
+func (s *AccessHandlers) listReporterTokens(ctx context.Context, req *adminv1.TokensRequest) (*adminv1.TokensResponse, error) {
+	group := cmp.Or(req.GetGroup(), s.Config.Group)
+	// The guard admits everybody who may view some group.
+	if err := guard.Allow(ctx, access.Action{Verb: access.View, Group: group}); err != nil {
+		return nil, err
+	}
+	return atReportersGroup(ctx, s.Base, group, route.ReadCatalog, req, adminv1.AdminServiceClient.Tokens,
+		func(context.Context, *adminv1.TokensRequest, string) (*adminv1.TokensResponse, error) {
+			return &adminv1.TokensResponse{Group: group, Reporters: s.reporterTokens()}, nil
+		})
+}
+
+// reporterTokens returns the tokens of this group without their secret part.
+func (s *AccessHandlers) reporterTokens() (tokens []*catalogv1.ReporterToken) {
+	for _, t := range s.Node.Catalog().ReporterTokens() {
+		t = proto.CloneOf(t)
+		t.AgentSeed = nil
+		tokens = append(tokens, t)
+	}
+	return tokens
+}

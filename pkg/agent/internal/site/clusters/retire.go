@@ -1,0 +1,52 @@
+package clusters
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// Retire forgets a cluster, so that no wave waits for it. Its next report would bring it back.
+func (r *Reports) Retire(ctx context.Context, name, actor string) error {
+	var known []string
+	for _, c := range r.Node.Catalog().Clusters() {
+		known = append(known, c.GetName())
+	}
+	if len(known) == 0 {
+		return status.Errorf(codes.NotFound, "group %s has no clusters: ask the agent to which %.80q has reported", r.Config.Group, name)
+	}
+	if !slices.Contains(known, name) {
+		return status.Errorf(codes.NotFound, "group %s has no cluster %.80q, only %s", r.Config.Group, name, strings.Join(known, ", "))
+	}
+	note := &catalogv1.NoteCluster{Cluster: &catalogv1.Cluster{Name: name}, Forget: true}
+	if err := r.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_NoteCluster{NoteCluster: note}}); err != nil {
+		return err
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.last, name)
+	if r.changed != nil {
+		close(r.changed)
+		r.changed = nil
+	}
+	return nil
+}
+
+// Repositories returns the sorted repositories of which a cluster runs an image.
+func (r *Reports) Repositories(cluster string) (names []string) {
+	for _, c := range r.Node.Catalog().Clusters() {
+		if c.GetName() != cluster {
+			continue
+		}
+		for _, im := range c.GetImages() {
+			names = append(names, im.GetRepository())
+		}
+	}
+	return slices.Compact(names)
+}
