@@ -217,7 +217,10 @@ func (a *Agent) buildKeeper() {
 	}
 	reconciler := &holds.Reconciler{
 		Config: a.Config, Env: a.env, Node: a.member, Registry: a.registry, Desired: a.desired, Refs: a.refs,
-		Queue: a.queue, Explainer: a.explainer, Events: a.Events, Logger: a.Logger,
+		Names: a.Names, Queue: a.queue, Explainer: a.explainer, Events: a.Events, Logger: a.Logger,
+	}
+	if a.Registry != nil {
+		a.follower.FollowClusters = reconciler.FollowClusters
 	}
 	if a.Embedded != nil {
 		a.space.Registry = a.Embedded

@@ -1,6 +1,6 @@
 // Package keep decides whether an image may leave a site that has subscribe.keep.
 //
-// An image stays while it is pinned, while it is live, or until enough newer ones can be pulled at the site. The live
+// An image stays while it is pinned, live or running, or until enough newer ones can be pulled at the site. The live
 // images are those of the channels, such as "live", and those of the last promoted version. The version before it
 // stays, too: clusters run it until they have deployed the last one, and a rollback returns to it.
 //
@@ -37,6 +37,7 @@ type Repository struct {
 	channels []Tag // in the order of compareChannels
 	versions []Tag // the other released tags, the last released first
 	pinned   map[string]bool
+	runs     func(image string) bool // may be nil
 }
 
 // New returns the repository of a group that keeps a number of images. The tags must be sorted, the newest first.
@@ -58,12 +59,21 @@ func New(keep int, tags []Tag) *Repository {
 	return r
 }
 
+// WithRunning returns the repository at a site whose clusters run some images. That changes only MayGo, so a site fetches
+// nothing for them.
+func (r *Repository) WithRunning(runs func(image string) bool) *Repository {
+	at := *r
+	at.runs = runs
+	return &at
+}
+
 // MayGo reports whether a site may remove the tags of an image. arrived reports whether clients can pull a tag at
 // that site. Only such tags count: a promotion or a push that is still on its way replaces nothing.
 func (r *Repository) MayGo(image string, arrived func(Tag) bool) bool {
 	hasImage := func(t Tag) bool { return t.Image == image }
 	isHere := func(t Tag) bool { return hasImage(t) || arrived(t) }
-	if r.pinned[image] || slices.ContainsFunc(r.releases(sparedVersions, isHere), hasImage) {
+	isRunning := r.runs != nil && r.runs(image)
+	if isRunning || r.pinned[image] || slices.ContainsFunc(r.releases(sparedVersions, isHere), hasImage) {
 		return false
 	}
 

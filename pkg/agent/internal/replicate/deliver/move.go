@@ -115,6 +115,7 @@ func (d *delivery) putTag(ctx context.Context) error {
 	if err := d.closeProject(ctx); err != nil { // the settings may have changed while the content arrived
 		return err
 	}
+	dr.holdInUse(ctx, d.ref.Repository, d.observed)
 	if d.inOrder && d.observed != digest {
 		done, err := dr.Dates.BeforePut(ctx, d.wanted)
 		if err != nil {
@@ -156,6 +157,7 @@ func (dr *Deliverer) removeTag(ctx context.Context, m *move) error {
 			return err
 		}
 	}
+	dr.holdInUse(ctx, m.ref.Repository, m.observed)
 	if done, err := dr.checkTag(ctx, m.ref, m.observed, ""); done || err != nil {
 		return err
 	}

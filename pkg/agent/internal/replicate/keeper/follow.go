@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -52,6 +53,8 @@ type Follower struct {
 	Store   naming.Store
 	Checks  *local.Checks
 	Own     OwnRecords
+	// FollowClusters holds running images until ctx ends. It is nil at a witness.
+	FollowClusters func(ctx context.Context, changed wait.Notifier)
 	// SweptBefore reports whether an earlier process has swept the registry.
 	SweptBefore func() bool
 	Stale       wait.Notifier // set when the registry must be swept
@@ -75,7 +78,8 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 	var keep uint32
 	var rule *catalogv1.KeepRule
 	taken := f.Desired.Takeovers()
-	deletions, freezes := deletionWatch{}, freezeWatch{}
+	deletions, freezes, clusters := deletionWatch{}, freezeWatch{}, clusterWatch{}
+	defer clusters.worker.Wait()
 	// The first sweep checks only the records that are here now, and the store says that later ones were delivered.
 	incomplete := f.SweptBefore() && !desired.IsComplete(f.Desired.Catalog())
 	for first := true; ; first = false {
@@ -86,6 +90,7 @@ func (f *Follower) FollowCatalog(ctx context.Context) {
 		}
 		deletions.update(f, snap)
 		freezes.update(f, snap)
+		clusters.update(ctx, f, snap)
 		f.Queue.WakeIf(queue.RolloutEnd, func(k queue.Key) bool { return snap.ActiveRollout(k.Ref()) == nil })
 		pos := snap.Position()
 		if pos.GetEpoch() != epoch || pos.GetScope() != scope || seen > 0 && seen < snap.Pruned() {
@@ -273,6 +278,25 @@ func (f *Follower) QueueRecord(snap *catalog.Snapshot, record *catalogv1.Record)
 		// A referrer that was pushed just before this record was published did not belong to any record then.
 		f.Queue.Add(queue.KeyOf(ref))
 	}
+}
+
+// clusterWatch starts FollowClusters with the group's first cluster, and wakes it when one changes.
+type clusterWatch struct {
+	seen    []*catalogv1.Cluster
+	changed wait.Notifier
+	worker  sync.WaitGroup
+}
+
+func (w *clusterWatch) update(ctx context.Context, f *Follower, snap *catalog.Snapshot) {
+	if f.FollowClusters == nil || slices.Equal(w.seen, snap.Clusters()) {
+		return
+	}
+	w.seen = snap.Clusters()
+	if w.changed == nil {
+		w.changed = wait.NewNotifier()
+		w.worker.Go(func() { f.FollowClusters(ctx, w.changed) })
+	}
+	w.changed.Set()
 }
 
 // freezeWatch reports when freezes begin and end, which changes no record.

@@ -32,7 +32,8 @@ func (k *Keeper) mayGo(snap *catalog.Snapshot, record *catalogv1.Record) bool {
 	arrived := func(t keep.Tag) bool {
 		return k.Refs.Serves(catalog.Ref{Repository: ref.Repository, Tag: t.Name}, t.Image)
 	}
-	return k.Desired.Tags(snap, ref.Repository).MayGo(catalog.ShownBy(record, k.Config.Group), arrived)
+	runs := func(image string) bool { return k.Refs.Runs(snap, image) }
+	return k.Desired.Tags(snap, ref.Repository).WithRunning(runs).MayGo(catalog.ShownBy(record, k.Config.Group), arrived)
 }
 
 // queueReplaced queues the tags that may go, now that another tag of their repository may have arrived.
@@ -92,11 +93,14 @@ func (k *Keeper) trim(ctx context.Context, f *facts) error {
 	return nil
 }
 
-// signsShownImage reports whether a ref is the signature of an image that has a tag here, and keeps it for now.
+// signsShownImage reports whether a ref is the signature of an image that runs, or that keeps a tag here for now.
 func (k *Keeper) signsShownImage(ref catalog.Ref) (bool, error) {
 	snap, signed := k.Desired.Catalog(), catalog.SignedDigest(ref.Tag)
 	if signed == "" || snap.KeepRule() == nil {
 		return false, nil
+	}
+	if k.Refs.Runs(snap, signed) && !snap.Purged(ref.Repository, signed) {
+		return true, nil
 	}
 	shown, err := k.shownRecords(snap, ref.Repository)
 	return slices.ContainsFunc(shown, func(s shownRecord) bool {

@@ -53,6 +53,8 @@ type Collector struct {
 	Registry *local.Registry // nil at a witness
 	Store    naming.Store
 	Names    *naming.Names
+	// ForgetClusters forgets the clusters that have been silent for too long.
+	ForgetClusters func(context.Context) error
 	// Comparing reports whether the stored states may differ from the registry.
 	Comparing func() bool
 	Router    *route.Router
@@ -96,12 +98,13 @@ func (c *Collector) decides() bool {
 	return c.Config.Headquarters() && c.Node.IsRoot() && c.Node.Catalog().Level() >= catalog.LifecycleLevel
 }
 
-// watch lets records expire soon after they are due. It waits a moment, so that many go into one change.
+// watch lets records and clusters expire soon after they are due. It waits a moment, so that many go into one change.
 func (c *Collector) watch(ctx context.Context) {
 	changed, stop := c.Node.Watch()
 	defer stop()
 	for wait.Sleep(ctx, catalog.DeletionGrace) {
 		c.warn(ctx, c.expire(ctx))
+		c.warn(ctx, c.ForgetClusters(ctx))
 		select {
 		case <-ctx.Done():
 		case <-changed:

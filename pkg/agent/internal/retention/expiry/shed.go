@@ -21,11 +21,12 @@ const (
 )
 
 // keepPartial drops the records that a partial catalog no longer needs, until ctx ends. A record leaves only when no
-// member has its tag, since a site removes no tag without a record.
+// member has its tag, since a site removes no tag without a record. It also lets clusters expire.
 func (c *Collector) keepPartial(ctx context.Context) {
 	var seen *catalogv1.Position
 	waiting := map[string]time.Time{} // repositories, with the time of the next look
 	for wait.Sleep(ctx, shedEvery) {
+		c.warn(ctx, c.ForgetClusters(ctx))
 		snap := c.Node.Catalog()
 		if snap.Partial() == nil || snap.Resyncing() != "" || !c.Node.IsRoot() {
 			seen = nil

@@ -33,6 +33,7 @@ type facts struct {
 
 	needed         bool // the stage of the image needs a hold
 	belongsPrivate bool
+	lacksPrivate   bool // the image runs, and a record needs a private hold of it, too
 	// The rest is about a hold that the store does not have. Harbor's replication copies holds from other registries,
 	// and a restored backup brings back old ones.
 	replaced bool // the image has a private hold instead
@@ -45,7 +46,8 @@ type action int
 const (
 	keep action = iota
 	put
-	move // into registry.HeldRepository
+	move      // into registry.HeldRepository
+	duplicate // like move, but it also stays where it is
 	release
 	adopt
 )
@@ -60,6 +62,8 @@ func decide(f facts) action {
 		return put
 	case known && !f.private && f.belongsPrivate:
 		return move
+	case known && f.lacksPrivate:
+		return duplicate
 	case known, f.sighting < seen:
 		return keep
 	case f.needed && f.private:

@@ -16,7 +16,7 @@ import (
 // isExpendable reports whether nothing needs a hold. With undo, a deletion that can be undone does not count as a need.
 func (r *Reconciler) isExpendable(h hold, undo bool) bool {
 	snap := r.Desired.Catalog()
-	stage, err := r.Refs.Stage(snap, h.repo, h.digest)
+	stage, err := r.Refs.StageOfHold(snap, h.repo, h.digest, h.private)
 	if err != nil || !desired.IsComplete(snap) {
 		return false
 	}
@@ -64,7 +64,7 @@ func (r *Reconciler) ReleaseExpendable(ctx context.Context, undo bool) error {
 	}
 	p := &pass{Reconciler: r, releaser: r.Registry.Releaser()}
 	for h, state := range found {
-		if r.isExpendable(h, undo) { // the catalog may be newer now
+		if r.recallPlatforms(ctx, h) == nil && r.isExpendable(h, undo) { // the catalog may be newer now
 			err = errors.Join(err, p.release(ctx, h, state))
 		}
 	}

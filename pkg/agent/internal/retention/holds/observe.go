@@ -57,7 +57,7 @@ func (p *pass) observe(ctx context.Context) error {
 			}
 		}
 	}
-	parts := uint32(1 + min(len(p.holds)/(p.Desired.Few+1), env.Bound(p.Env, round-1))) //nolint:gosec // it is positive
+	parts := p.shares(len(p.holds))
 	err := errors.Join(p.observeNoted(), p.observePrivate(ctx))
 	for c := range p.Desired.Catalog().AllConflicts() {
 		h := hold{repo: c.GetRepository(), digest: c.GetTarget().GetDigest()}
@@ -74,11 +74,20 @@ func (p *pass) observe(ctx context.Context) error {
 			if p.unknown[h] = true; before[h] {
 				p.holds[h] = facts{sighting: seenAgain}
 			}
-		case f.sighting != missing && crc32.ChecksumIEEE([]byte(h.repo))%parts != p.passes%parts:
+		case f.sighting != missing && !p.hasTurn(h.repo, parts):
 			delete(p.holds, h)
 		}
 	}
 	return err
+}
+
+// shares returns over how many passes the work on some items is spread.
+func (r *Reconciler) shares(items int) uint32 {
+	return uint32(1 + min(items/(r.Desired.Few+1), env.Bound(r.Env, round-1))) //nolint:gosec // it is positive
+}
+
+func (r *Reconciler) hasTurn(key string, shares uint32) bool {
+	return crc32.ChecksumIEEE([]byte(key))%shares == r.passes%shares
 }
 
 // observeNoted adds the holds that SeeTag has noted.

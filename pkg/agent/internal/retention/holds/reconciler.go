@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
@@ -41,6 +42,7 @@ type Reconciler struct {
 	Registry  *local.Registry
 	Desired   *desired.View
 	Refs      *refs.Table
+	Names     *naming.Names
 	Queue     *queue.Queue
 	Explainer *causes.Explainer
 	Events    *telemetry.Events
@@ -48,8 +50,9 @@ type Reconciler struct {
 
 	running wait.Lock // guards the rest
 	passes  uint32
-	listed  bool          // the private holds were listed since the start or the last outage
-	unknown map[hold]bool // those that the last pass has seen, and that the store did not have
+	listed  bool              // the private holds were listed since the start or the last outage
+	unknown map[hold]bool     // those that the last pass has seen, and that the store did not have
+	inUse   map[string][]hold // by the reported digests that were examined
 }
 
 // pass is one call of Reconcile.
@@ -74,7 +77,7 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 	if r.listed = r.listed && !afterOutage; !desired.IsComplete(r.Desired.Catalog()) {
 		return nil // it is not known what is needed
 	}
-	var errs []error
+	errs := []error{r.reviewInUse(ctx, afterOutage)}
 	p := &pass{
 		Reconciler: r, holds: map[hold]facts{}, lost: map[hold]bool{}, warned: map[string]bool{}, releaser: r.Registry.Releaser(),
 		synced: sync.OnceValue(func() bool { return r.sync(ctx) }),
@@ -104,6 +107,9 @@ func (r *Reconciler) Reconcile(ctx context.Context, afterOutage bool) error {
 
 // reconcile decides about one hold, and acts.
 func (p *pass) reconcile(ctx context.Context, h hold) error {
+	if err := p.recallPlatforms(ctx, h); err != nil {
+		return err
+	}
 	f, err := p.complete(h)
 	if err == nil && decide(f) == release { // what needs the hold may be newer than this member's catalog
 		if !p.synced() {
@@ -119,6 +125,8 @@ func (p *pass) reconcile(ctx context.Context, h hold) error {
 		err = p.put(ctx, h, f.state)
 	case move:
 		err = p.Registry.MoveHold(ctx, h.repo, h.digest)
+	case duplicate:
+		_, err = p.Registry.CopyHold(ctx, h.repo, h.digest)
 	case adopt:
 		err = p.Registry.AdoptHold(ctx, h.repo, h.digest)
 	case release:
@@ -136,9 +144,14 @@ func (p *pass) reconcile(ctx context.Context, h hold) error {
 // complete adds what is wanted now to what was seen of a hold.
 func (p *pass) complete(h hold) (facts, error) {
 	f := p.holds[h]
-	stage, err := p.Refs.Stage(p.Desired.Catalog(), h.repo, h.digest)
+	stage, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, h.private)
 	f.private, f.needed, f.belongsPrivate = h.private, stage.NeedsHold(), p.Refs.BelongsPrivate(stage)
-	if f.sighting == seenAgain {
+	if stage == refs.InUse && p.Registry.LocationOf(h.repo, h.digest) == h.repo {
+		other, err := p.Refs.StageOfHold(p.Desired.Catalog(), h.repo, h.digest, true)
+		f.lacksPrivate = other.NeedsHold() && p.Refs.BelongsPrivate(other)
+		return f, err
+	}
+	if f.sighting == seenAgain && stage != refs.InUse {
 		f.replaced = !h.private && p.Registry.LocationOf(h.repo, h.digest) != h.repo
 		f.claimed = p.othersMayNeed(h, f.replaced)
 	}

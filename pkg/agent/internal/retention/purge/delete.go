@@ -181,11 +181,21 @@ func (i *image) classifyTags(
 		need(&users.tags, pasted.Pins(ref.String()), shown)
 	}
 	for _, held := range live.without(slices.Sorted(maps.Keys(holds))) {
-		if held != i.digest {
+		if !i.endsHold(held) {
 			need(&users.images, i.repo+"@"+held, held)
 		}
 	}
 	return own, needed, users, err
+}
+
+// endsHold reports whether the purge ends the hold of a manifest. A part of the image stays only if a record needs its hold,
+// and not because a cluster runs it.
+func (i *image) endsHold(held string) bool {
+	if held == i.digest || !slices.Contains(i.note.Manifests, held) {
+		return held == i.digest
+	}
+	stage, err := i.Refs.Stage(i.Node.Catalog(), i.repo, held)
+	return err == nil && !stage.NeedsHold()
 }
 
 // isManaged reports whether a tag shows the image because of a record. At headquarters, a tag that this site has not

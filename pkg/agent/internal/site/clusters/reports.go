@@ -19,6 +19,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
@@ -39,6 +40,9 @@ type Reports struct {
 	Router   *route.Router
 	Store    naming.Store
 	Names    *naming.Names
+
+	storing wait.Lock             // no cluster is forgotten while its report is stored; it also guards overdue
+	overdue map[overdue]time.Time // since when, by the monotonic clock
 
 	mu      sync.Mutex
 	last    map[string]report
@@ -65,7 +69,7 @@ func (r *Reports) Take(ctx context.Context, req *adminv1.ReportClusterRequest, a
 	if snap.Level() < running.Level {
 		return status.Errorf(codes.FailedPrecondition, "group %s takes no reports yet: upgrade all its agents", r.Config.Group)
 	}
-	if err := r.store(ctx, snap, req.GetCluster(), images, actor); err != nil {
+	if err := r.store(ctx, req.GetCluster(), images, actor); err != nil {
 		return err
 	}
 	taken := report{images: images, catalog: snap, term: r.Node.Term(), expires: time.Now().Add(ttl)}
@@ -107,7 +111,7 @@ func readReport(req *adminv1.ReportClusterRequest) (images []running.Image, ttl 
 }
 
 // store writes the images of a cluster to the raft log, unless they were written recently.
-func (r *Reports) store(ctx context.Context, snap *catalog.Snapshot, name string, images []running.Image, actor string) error {
+func (r *Reports) store(ctx context.Context, name string, images []running.Image, actor string) error {
 	now := r.Env.Believed()
 	next := &catalogv1.Cluster{Name: name, ReportedAt: timestamppb.New(now)}
 	for _, im := range images {
@@ -118,13 +122,20 @@ func (r *Reports) store(ctx context.Context, snap *catalog.Snapshot, name string
 	slices.SortFunc(next.Images, compareImages)
 	next.Images = slices.CompactFunc(next.Images, sameImage)
 
-	for _, c := range snap.Clusters() {
+	if err := r.storing.Lock(ctx); err != nil {
+		return err
+	}
+	defer r.storing.Unlock()
+	for _, c := range r.Node.Catalog().Clusters() {
 		isRecent := now.Sub(c.GetReportedAt().AsTime()).Abs() < storeEvery
 		if c.GetName() == name && isRecent && slices.EqualFunc(c.GetImages(), next.Images, sameImage) {
 			return nil
 		}
 	}
-	note := &catalogv1.NoteCluster{Cluster: next}
+	return r.note(ctx, actor, &catalogv1.NoteCluster{Cluster: next})
+}
+
+func (r *Reports) note(ctx context.Context, actor string, note *catalogv1.NoteCluster) error {
 	return r.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_NoteCluster{NoteCluster: note}})
 }
 

@@ -36,6 +36,7 @@ type View struct {
 	shadow     shadow
 	sharing    atomic.Pointer[Sharing]
 	missed     atomic.Pointer[map[catalog.Ref]*catalogv1.Record]
+	reported   atomic.Pointer[reported]
 	currents   byRepository[Current]
 	tags       byRepository[*keep.Repository]
 	naming     byRepository[map[string][]*catalogv1.Record]

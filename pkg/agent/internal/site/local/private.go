@@ -218,13 +218,21 @@ func (r *Registry) holdPrivately(ctx context.Context, repo, digest string) (part
 // MoveHold replaces the hold in an image's repository by a private one, if it should be private. The old one goes only
 // after the registry has shown all of the new one.
 func (r *Registry) MoveHold(ctx context.Context, repo, digest string) error {
+	if copied, err := r.CopyHold(ctx, repo, digest); !copied {
+		return err
+	}
+	return r.releaseInRepository(ctx, repo, digest)
+}
+
+// CopyHold is the first step of MoveHold. It reports whether the registry shows all of the private hold.
+func (r *Registry) CopyHold(ctx context.Context, repo, digest string) (bool, error) {
 	location, err := r.LocationFor(ctx, repo, digest)
 	if err != nil || location == repo {
-		return err
+		return false, err
 	}
 	state, err := r.holdState(location, repo, digest)
 	if err != nil {
-		return err
+		return false, err
 	}
 	if state != holdVerified {
 		parts, err := r.holdPrivately(ctx, repo, digest)
@@ -235,13 +243,13 @@ func (r *Registry) MoveHold(ctx context.Context, repo, digest string) error {
 			err = r.setHoldState(location, repo, digest, holdVerified)
 		}
 		if err != nil {
-			return err
+			return false, err
 		}
 	}
 	if now, err := r.Observe(ctx, HoldRef(location, repo, digest)); err != nil || now != digest {
-		return errors.Join(err, r.LoseHold(location, repo, digest))
+		return false, errors.Join(err, r.LoseHold(location, repo, digest))
 	}
-	return r.releaseInRepository(ctx, repo, digest)
+	return true, nil
 }
 
 // Restore puts a privately held image back into its repository, without a tag.

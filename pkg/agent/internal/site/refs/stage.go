@@ -33,6 +33,8 @@ const (
 	Signing
 	// Pinned: a pin's tag must show it, and it is held for a repair.
 	Pinned
+	// InUse: a cluster runs it, so it is held in its own repository. Only StageOfHold returns this.
+	InUse
 )
 
 // NeedsHold reports whether an image must be held.
@@ -41,6 +43,22 @@ func (s Stage) NeedsHold() bool { return s == Undoable || s >= Disputed }
 // Stage returns the stage of an image in a repository.
 func (t *Table) Stage(snap *catalog.Snapshot, repo, digest string) (Stage, error) {
 	return t.stage(snap, repo, digest, maxSigned)
+}
+
+// StageOfHold returns the stage that decides about one hold of an image. A report counts only for the hold in the image's own
+// repository, from which nodes pull. So it never changes what is fetched, or what is private.
+func (t *Table) StageOfHold(snap *catalog.Snapshot, repo, digest string, private bool) (Stage, error) {
+	if !private && t.Runs(snap, digest) && !snap.Purged(repo, digest) && !t.deps.Desired.Shadows(repo) {
+		return InUse, nil
+	}
+	return t.Stage(snap, repo, digest)
+}
+
+// Runs reports whether a cluster of the group runs an image or one of its platforms, under any name.
+func (t *Table) Runs(snap *catalog.Snapshot, image string) bool {
+	reported := t.deps.Desired.Reported(snap)
+	isReported := func(digest string) bool { return reported[digest] != nil }
+	return len(reported) > 0 && (isReported(image) || slices.ContainsFunc(t.Children(image), isReported))
 }
 
 // maxSigned bounds a chain of signatures of signatures. Their tags can form a cycle.
@@ -150,7 +168,7 @@ func (t *Table) HoldsPrivately(repo, digest string) (bool, error) {
 
 // BelongsPrivate is HoldsPrivately for a stage.
 func (t *Table) BelongsPrivate(s Stage) bool {
-	return t.deps.Desired.MayHoldPrivately() && (t.deps.Desired.StagesPrivately() || s != Staged)
+	return s != InUse && t.deps.Desired.MayHoldPrivately() && (t.deps.Desired.StagesPrivately() || s != Staged)
 }
 
 // MustStayPrivate reports whether an image must stay out of its repository for now, whatever becomes of fanout's own: it

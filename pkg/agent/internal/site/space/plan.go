@@ -8,7 +8,7 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
-// sacrifice is what a site gives up for an image. It never includes an image that a tag, a pin or a rollout needs.
+// sacrifice is what a site gives up for an image. It never includes an image that a tag, a pin, a rollout or a cluster needs.
 type sacrifice struct {
 	spool         int64     // bytes of idle blobs in the spool
 	undo          bool      // the holds of deletions: an undo can fetch their images again

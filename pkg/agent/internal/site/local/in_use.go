@@ -1,0 +1,61 @@
+package local
+
+import (
+	"context"
+	"errors"
+
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/store"
+)
+
+// Contains reports whether a repository has a tag or a digest, even if a rule forbids to pull it.
+func (r *Registry) Contains(ctx context.Context, repo, reference string) (bool, error) {
+	_, err := r.Resolve(ctx, repo, reference)
+	switch {
+	case err == nil, errors.Is(err, registry.ErrPullRule):
+		return true, nil
+	case IsClosed(err):
+		return false, nil
+	}
+	return false, unlessMissing(err)
+}
+
+// CacheManifest returns a manifest of a repository, and leaves it in the store's cache.
+func (r *Registry) CacheManifest(ctx context.Context, repo, digest string) (registry.Manifest, error) {
+	if m, err := r.Store.Manifest(digest); err == nil {
+		return registry.Manifest(m), nil
+	}
+	m, err := r.Manifest(ctx, repo, digest)
+	if err != nil {
+		return m, err
+	}
+	return m, r.Store.PutManifests(store.Manifest(m))
+}
+
+// HoldInRepository holds an image where clients pull it, and reports false if it is not there. It copies nothing into the
+// repository, so it can't reveal an image that is staged privately.
+func (r *Registry) HoldInRepository(ctx context.Context, repo, digest string) (bool, error) {
+	tagged, err := r.Contains(ctx, repo, HoldTag(digest))
+	if err != nil {
+		return false, err
+	}
+	stored, err := r.HasHoldIn(repo, repo, digest)
+	if err != nil || (tagged && stored) {
+		return tagged, err
+	}
+	if tagged { // by a member that shares the registry, or before the agent lost its data
+		return true, r.BeginHold(repo, repo, digest)
+	}
+	if present, err := r.Contains(ctx, repo, digest); !present {
+		return false, err
+	}
+	m, err := r.CacheManifest(ctx, repo, digest)
+	if err != nil {
+		return false, unlessMissing(err)
+	}
+	err = r.TagHold(ctx, repo, repo, digest, m)
+	if err != nil && !stored && !IsTemporary(err) { // a delivery must not rely on a hold that the registry has refused
+		err = errors.Join(err, r.LoseHold(repo, repo, digest))
+	}
+	return err == nil, err
+}
