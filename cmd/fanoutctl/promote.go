@@ -245,6 +245,10 @@ func (a *app) promote(ctx context.Context, p *promotion) error {
 		doc := view.PromotionOf(r, false, &now)
 		if table {
 			doc.Warnings = nil // they were shown before
+		} else if p.yes && p.wait { // the document at the end has no warnings
+			for _, warning := range doc.Warnings {
+				fmt.Fprintf(a.stderr, "Warning: %s\n", screen.Clean(warning))
+			}
 		} else if p.yes {
 			for _, list := range byRollout(doc.RolledBack) {
 				fmt.Fprintf(a.stderr, "Warning: %s\n", describeBack(list))

@@ -188,6 +188,7 @@ func (s *RolloutHandlers) commitStart(
 	resp.Rollout = cmp.Or(s.Node.Catalog().Rollout(start.Rollout.Id), start.Rollout) // this member may be cut off now
 	rollout.TracePromotion(span, resp.Rollout)
 	resp.Warnings = append(resp.Warnings, s.Planner.EndReplaced(ctx, resp.Rollout, req.GetOthers(), actor)...)
+	resp.Warnings = append(resp.Warnings, s.Planner.CheckArtifacts(ctx, resp.Rollout)...) // a script may have asked for no preview
 	return resp, nil
 }
 

@@ -33,8 +33,11 @@ type shown struct{ digest, tag string }
 func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutResponse, user string) {
 	var reading sync.WaitGroup
 	reading.Go(func() { resp.Versions = pl.Versions(ctx, resp.GetRollout()) })
+	var ofArtifacts []string
+	reading.Go(func() { ofArtifacts = pl.CheckArtifacts(ctx, resp.GetRollout()) })
 	resp.Preflight = pl.Preflight(ctx, resp.GetRollout(), user)
 	reading.Wait()
+	resp.Warnings = append(resp.Warnings, ofArtifacts...)
 	resp.Warnings = append(resp.Warnings, backwards(resp.GetVersions())...)
 	resp.Warnings = append(resp.Warnings, aheadOfWave(pl.Node.Catalog(), resp.GetRollout(), pl.Config.Group)...)
 	previewCanaries(resp, pl.Node.Catalog().Level(), pl.gets)

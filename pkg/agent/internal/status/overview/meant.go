@@ -243,6 +243,20 @@ func (n meaning) repository(p pasted.Name) (string, error) {
 	return name, nil
 }
 
+// RepositoryFinder returns a function that finds the repository of the catalog for the name that a cluster pulls. Its result is
+// empty if there is none, or if there are several.
+func (o *Overview) RepositoryFinder() func(pasted.Name) string {
+	n := meaning{o: o, snap: o.Node.Catalog(), use: reads,
+		view: sync.OnceValue(func() tree.HealthView { return o.Node.Health() })}
+	return func(name pasted.Name) string {
+		repository, err := n.repository(name)
+		if err != nil || !n.known(repository) {
+			return ""
+		}
+		return repository
+	}
+}
+
 // isRegistry reports whether a site's registry has a host name.
 func (n meaning) isRegistry(host string) bool {
 	return slices.ContainsFunc(n.view().Sites, func(h *treev1.SiteHealth) bool {

@@ -1,0 +1,170 @@
+package manifests
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// Image is an image as a manifest names it.
+type Image struct {
+	Name        string // with its host, if it has one
+	Tag, Digest string // both may be empty
+}
+
+func (im Image) String() string {
+	text := im.Name
+	if im.Tag != "" {
+		text += ":" + im.Tag
+	}
+	if im.Digest != "" {
+		text += "@" + im.Digest
+	}
+	return text
+}
+
+const maxReference = 512
+
+// reference does not match a name with a variable.
+var reference = regexp.MustCompile(
+	`^((?:(?:[\w.-]+|\[[0-9a-fA-F:]+\])(?::\d+)?/)?[\w./-]+)(?::([\w.-]+))?(?:@(sha\d+:[0-9a-f]+))?$`)
+
+func parseImage(text string) (Image, bool) {
+	if len(text) > maxReference {
+		return Image{}, false
+	}
+	parts := reference.FindStringSubmatch(text)
+	if parts == nil {
+		return Image{}, false
+	}
+	return Image{Name: parts[1], Tag: parts[2], Digest: parts[3]}, true
+}
+
+func (r *reader) readDocument(file string, document []byte) error {
+	has := func(word string) bool { return bytes.Contains(document, []byte(word)) }
+	isKustomization := strings.HasPrefix(path.Base(file), "kustomization.")
+	if !has("image") || !isKustomization && !has("apiVersion") {
+		return nil
+	}
+	if len(document) > maxDocument {
+		return fmt.Errorf("has a document of more than %d MiB", maxDocument>>20)
+	}
+	var root yaml.Node // a Node does not expand aliases
+	if err := yaml.Unmarshal(document, &root); err != nil {
+		if has("{{") { // a template
+			return nil
+		}
+		return errors.New("is not valid YAML")
+	}
+	for _, object := range root.Content {
+		if isKustomization {
+			r.addOverrides(field(object, "images"))
+		} else if field(object, "kind").Value != "" {
+			r.findImages(object)
+		}
+	}
+	return nil
+}
+
+// findImages looks for the lists of a pod at any depth, so it also understands custom resources.
+func (r *reader) findImages(n *yaml.Node) {
+	for i, child := range n.Content {
+		r.findImages(child)
+		isValue := n.Kind == yaml.MappingNode && i%2 == 1
+		if !isValue {
+			continue
+		}
+		for _, entry := range child.Content {
+			switch n.Content[i-1].Value {
+			case "containers", "initContainers", "ephemeralContainers":
+				r.add(field(entry, "image").Value)
+			case "volumes":
+				r.add(field(field(entry, "image"), "reference").Value)
+			}
+		}
+	}
+}
+
+// field returns the value of a key, or an empty node. It follows only an alias of a scalar, which keeps the work linear.
+func field(n *yaml.Node, key string) *yaml.Node {
+	if n.Kind != yaml.MappingNode {
+		return &yaml.Node{}
+	}
+	for pair := range slices.Chunk(n.Content, 2) {
+		if pair[0].Value != key {
+			continue
+		}
+		if pair[1].Alias != nil {
+			return &yaml.Node{Kind: yaml.ScalarNode, Value: pair[1].Alias.Value}
+		}
+		return pair[1]
+	}
+	return &yaml.Node{}
+}
+
+func (r *reader) add(text string) {
+	im, ok := parseImage(text)
+	switch {
+	case !ok || r.images[im]:
+	case len(r.images) >= maxImages:
+		r.skip(errTooManyImages)
+	default:
+		r.images[im] = true
+	}
+}
+
+// override is an entry of images in a kustomization.yaml. Pipelines often set the digests there.
+type override struct {
+	name string
+	with Image
+}
+
+func (r *reader) addOverrides(list *yaml.Node) {
+	for _, entry := range list.Content {
+		if len(r.overrides) >= maxImages {
+			r.skip(errTooManyImages)
+			return
+		}
+		value := func(key string) string {
+			text := field(entry, key).Value
+			return text[:min(len(text), maxReference+1)]
+		}
+		with := Image{Name: cmp.Or(value("newName"), value("name")), Tag: value("newTag"), Digest: value("digest")}
+		r.overrides = append(r.overrides, override{name: value("name"), with: with})
+	}
+}
+
+// afterOverrides returns the images that pods get. It is not known which overlay a cluster uses, so all of them count.
+func (r *reader) afterOverrides() []Image {
+	written := r.sorted()
+	clear(r.images)
+	for _, im := range written {
+		replaced := false
+		for _, o := range r.overrides {
+			if o.name != im.Name {
+				continue
+			}
+			if o.with.Tag == "" && o.with.Digest == "" {
+				o.with.Tag, o.with.Digest = im.Tag, im.Digest
+			}
+			r.add(o.with.String())
+			replaced = true
+		}
+		if !replaced {
+			r.add(im.String())
+		}
+	}
+	return r.sorted()
+}
+
+func (r *reader) sorted() []Image {
+	return slices.SortedFunc(maps.Keys(r.images), func(a, b Image) int { return cmp.Compare(a.String(), b.String()) })
+}

@@ -1,0 +1,131 @@
+package manifests
+
+import (
+	"archive/tar"
+	"bytes"
+	"cmp"
+	"compress/gzip"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
+)
+
+// The limits for one artifact.
+const (
+	maxBytes    = 16 << 20 // of all layers, unpacked
+	maxLayers   = 256
+	maxDocument = 1 << 20 // a parsed document can need a hundred times its size
+	maxImages   = 1000
+)
+
+var (
+	errTooLarge      = fmt.Errorf("its files have more than %d MiB", maxBytes>>20)
+	errTooManyLayers = fmt.Errorf("it has more than %d layers", maxLayers)
+	errTooManyImages = fmt.Errorf("it names more than %d images", maxImages)
+)
+
+// reader collects the images of one artifact.
+type reader struct {
+	left      int64 // bytes that may still be read
+	images    map[Image]bool
+	overrides []override
+	skipped   error // why the first part was not read
+}
+
+// Images returns the images that the artifact names, sorted. If it has not read everything, it also returns the reason.
+func (a Artifact) Images(open func(digest string) (io.ReadCloser, error)) ([]Image, error) {
+	r := &reader{left: maxBytes, images: map[Image]bool{}}
+	for _, l := range a.Layers[:min(len(a.Layers), maxLayers)] {
+		if l.Size > r.left {
+			r.skip(errTooLarge)
+			continue
+		}
+		blob, err := open(l.Digest)
+		if err != nil {
+			r.skip(err)
+			break
+		}
+		r.skip(r.readLayer(cmp.Or(l.Annotations[titleKey], l.Digest), blob))
+		blob.Close()
+	}
+	if len(a.Layers) > maxLayers {
+		r.skip(errTooManyLayers)
+	}
+	images := r.afterOverrides()
+	return images, r.skipped
+}
+
+func (r *reader) skip(why error) {
+	if r.skipped == nil {
+		r.skipped = why
+	}
+}
+
+// readLayer recognizes the format of a layer by its first bytes.
+func (r *reader) readLayer(name string, blob io.Reader) error {
+	const gzipMagic, tarMagic, tarMagicAt = "\x1f\x8b", "ustar", 257
+	data, err := readAtMost(blob, r.left)
+	packedSize := len(data)
+	if err == nil && bytes.HasPrefix(data, []byte(gzipMagic)) {
+		data, err = gunzip(data, r.left)
+	}
+	r.left -= int64(max(packedSize, len(data)))
+	if err != nil {
+		return err
+	}
+	if len(data) > tarMagicAt && bytes.HasPrefix(data[tarMagicAt:], []byte(tarMagic)) {
+		return r.readArchive(data)
+	}
+	r.readFile(name, data)
+	return nil
+}
+
+func (r *reader) readArchive(data []byte) error {
+	archive := tar.NewReader(bytes.NewReader(data))
+	left := int64(len(data)) // sparse files can be larger than their archive
+	for {
+		header, err := archive.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if !isManifestFile(header.Name) {
+			continue
+		}
+		file, err := readAtMost(archive, left)
+		if err != nil {
+			return err
+		}
+		left -= int64(len(file))
+		r.readFile(header.Name, file)
+	}
+}
+
+// readFile parses each document of a file by itself, so that a template does not hide the documents after it.
+func (r *reader) readFile(name string, data []byte) {
+	for document := range bytes.SplitSeq(data, []byte("\n---")) {
+		if err := r.readDocument(name, document); err != nil {
+			r.skip(fmt.Errorf("%q %w", phrase.Clip(name, 100), err))
+		}
+	}
+}
+
+func gunzip(data []byte, most int64) ([]byte, error) {
+	unpacked, err := gzip.NewReader(bytes.NewReader(data))
+	if err != nil {
+		return nil, err
+	}
+	return readAtMost(unpacked, most)
+}
+
+func readAtMost(r io.Reader, most int64) ([]byte, error) {
+	data, err := io.ReadAll(io.LimitReader(r, most+1))
+	if int64(len(data)) > most {
+		return data, errTooLarge
+	}
+	return data, err
+}
