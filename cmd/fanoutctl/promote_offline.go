@@ -13,6 +13,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -91,6 +92,8 @@ func missingSitesOf(r *adminv1.RolloutsResponse) (lack missingSites) {
 		for _, g := range rollout.GetGroups() {
 			frozen := catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE
 			switch {
+			case running.IsAwaited(rollout, g) && g.GetRunning().GetState() == running.Failing:
+				lack.hasOtherFailure = true
 			case g.GetPhase() == catalog.GroupSucceeded:
 				lack.someGroupSucceeded = true
 			case g.GetPhase() == catalog.GroupOffline && !frozen:

@@ -107,7 +107,8 @@ func (a *app) rolloutShowCommand() *cobra.Command {
 		Aliases: []string{"describe", "get"},
 		Short:   "Show the waves and groups of a rollout",
 		Long: `Show a rollout wave by wave: the state of its groups, what it waits for, and for how long. Groups
-with the same state are combined.
+with the same state are combined. If the clusters of a group report what they run, a line that
+begins with "workloads" says whether the release is healthy there.
 
 The JSON and YAML output also has every group, the history (steps), and the delivery receipt
 (sites): the digest, state and time of each ref at each site.`,
@@ -212,6 +213,7 @@ func (a *app) follow(ctx context.Context, c *client.Client, id string, mode foll
 				return err
 			}
 		}
+		a.printHealth(*w.last)
 		if mode == awaitRollback || mode == awaitFrozen {
 			a.printFailedGroups(*w.last)
 			return rollbackVerdict(*w.last)

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -14,12 +15,13 @@ import (
 const maxFailuresLogged = 5
 
 // rolloutLog is the progress of --wait without a terminal. It has each phase of the rollout and its waves once, and the
-// first groups that failed. It only counts the other groups.
+// first groups that failed or whose workloads need attention. It only counts the other groups.
 type rolloutLog struct {
-	pacer  screen.Pacer
-	said   seen
-	failed []string
-	last   *view.Rollout // with only the groups that are named
+	pacer     screen.Pacer
+	said      seen
+	failed    []string
+	unhealthy []string
+	last      *view.Rollout // with only the groups that are named
 }
 
 // changes returns the lines for a new state. It writes the number of completed groups to progress from time to time.
@@ -29,9 +31,11 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 	for i, w := range doc.Waves {
 		doc.Waves[i].Groups, total = nil, total+len(w.Groups)
 		for _, g := range w.Groups {
-			phases[g.Phase]++
-			if g.Phase == catalog.GroupFailed && len(l.failed) < maxFailuresLogged && !slices.Contains(l.failed, g.Group) {
-				l.failed, doc.Waves[i].Groups = append(l.failed, g.Group), append(doc.Waves[i].Groups, g)
+			if !slices.Contains(doc.Awaited, g.Group) { // it may have succeeded before it fell silent
+				phases[g.Phase]++
+			}
+			if l.namesFailure(g) || l.namesWorkloads(w, g) {
+				doc.Waves[i].Groups = append(doc.Waves[i].Groups, g)
 			}
 		}
 	}
@@ -64,4 +68,26 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 	}
 	l.last = &doc
 	return lines
+}
+
+// namesFailure reports whether a group is one of the first that failed, and was not named yet.
+func (l *rolloutLog) namesFailure(g view.RolloutGroup) bool {
+	if g.Phase != catalog.GroupFailed || len(l.failed) >= maxFailuresLogged || slices.Contains(l.failed, g.Group) {
+		return false
+	}
+	l.failed = append(l.failed, g.Group)
+	return true
+}
+
+// namesWorkloads reports whether the log follows the workloads of a group. It does that for the first groups in which they
+// fail, or hold up a wave.
+func (l *rolloutLog) namesWorkloads(w view.RolloutWave, g view.RolloutGroup) bool {
+	if g.Running == nil {
+		return false
+	}
+	needsAttention := g.Running.State == running.Failing || w.AwaitHealthy && g.Running.State != running.Healthy
+	if needsAttention && len(l.unhealthy) < maxFailuresLogged && !slices.Contains(l.unhealthy, g.Group) {
+		l.unhealthy = append(l.unhealthy, g.Group)
+	}
+	return slices.Contains(l.unhealthy, g.Group)
 }

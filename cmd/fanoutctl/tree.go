@@ -104,6 +104,9 @@ func (a *app) whereCommand() *cobra.Command {
 it should have, the bytes left to fetch, and why it is not delivered. Sites are asked what their
 registries have now; a line below the table names those that did not answer.
 
+If clusters report what they run (docs/deploy.md), a second table shows which images of the
+repository run in each cluster, and whether they are healthy.
+
 On a terminal, a table of more than 30 sites shows the sites with a problem first, and only counts
 the healthy ones; --all lists them. Piped output, JSON and YAML are always complete.
 
@@ -143,7 +146,7 @@ code is 1.`,
 			}
 			return a.stream(cmd.Context(), watch, func(ctx context.Context, c *client.Client, show func(texter) error) error {
 				return inRegion(ctx, c, &group, func() error {
-					return a.where(ctx, c, &adminv1.WhereRequest{Ref: ref, Group: group, Watch: watch}, tagged, show)
+					return a.where(ctx, c, &adminv1.WhereRequest{Ref: ref, Group: group, Watch: watch, Running: true}, tagged, show)
 				})
 			})
 		},

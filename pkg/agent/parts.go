@@ -134,7 +134,7 @@ func (a *Agent) buildHistory() (err error) {
 	}
 	a.overview = overview.New(overview.Deps{
 		Config: a.Config, Env: a.env, Identity: a.Identity, Node: a.member, Desired: a.desired, Refs: a.refs, Registry: a.registry,
-		History: a.history, Store: a.Store, Router: a.router, Explainer: a.explainer,
+		History: a.history, Store: a.Store, Router: a.router, Explainer: a.explainer, Clusters: a.clusters,
 		Compare: func(ref catalog.Ref) { a.queue.AddUnlessWaiting(queue.KeyOf(ref)) },
 	})
 	a.recorder = &episodes.Recorder{

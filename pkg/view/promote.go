@@ -217,7 +217,9 @@ func (w RolloutWave) rules(zone string, now *time.Time) string {
 	case catalog.OnOfflineFail:
 		parts = append(parts, "offline groups count as failed")
 	}
-	if w.NeedsCanary {
+	if w.AwaitHealthy {
+		parts = append(parts, awaitsHealthText)
+	} else if w.NeedsCanary {
 		parts = append(parts, "waits until a group has tested the release")
 	}
 	if w.DeadlineSeconds > 0 {

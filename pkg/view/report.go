@@ -55,7 +55,8 @@ func (r Rollout) report() report {
 	for _, x := range r.Unchanged {
 		images.Rows = append(images.Rows, []string{x.Ref, x.Digest, "unchanged"})
 	}
-	out.Sections = []reportTable{images, r.gatesReport(), r.exceptionsReport(), r.sitesReport(), r.stepsReport()}
+	out.Sections = slices.Concat([]reportTable{images, r.gatesReport(), r.exceptionsReport()}, r.workloadsReport(),
+		[]reportTable{r.sitesReport(), r.stepsReport()})
 	if notes := r.Release.noteLines(); len(notes) > 0 {
 		t := reportTable{Title: "Release notes", Head: []string{"Notes"}}
 		for _, line := range notes {

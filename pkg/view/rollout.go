@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -47,6 +48,10 @@ type RolloutSummary struct {
 	Awaited []string `json:"awaited,omitempty"`
 	// LeftBehind has the groups that a rollback no longer waits for, and that may still have the release.
 	LeftBehind []string `json:"leftBehind,omitempty"`
+	// StillRunning has the groups whose clusters run the release although it was rolled back. MayStillRun has those that ran
+	// it, and have no current report.
+	StillRunning []string `json:"stillRunning,omitempty"`
+	MayStillRun  []string `json:"mayStillRun,omitempty"`
 	// Sentences has Reason for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
 }
@@ -117,6 +122,10 @@ type RolloutWave struct {
 	OnOffline       string   `json:"onOffline"`
 	// NeedsCanary means that the wave does not skip all its groups while no group has tested the release.
 	NeedsCanary bool `json:"needsCanary,omitempty"`
+	// AwaitHealthy means that a group counts only while its clusters report the release as healthy.
+	AwaitHealthy bool `json:"awaitHealthy,omitempty"`
+	// SoakStopped means that the wave soaks, but that the time does not count now.
+	SoakStopped bool `json:"soakStopped,omitempty"`
 	// WindowNext is when the window opens next, or now if it is open. It is absent if there is no window or
 	// it never opens.
 	WindowNext *time.Time `json:"windowNext,omitempty"`
@@ -142,6 +151,9 @@ type RolloutGroup struct {
 	Attempts uint32     `json:"attempts"`
 	// WaitedSeconds is the time that counts for the deadline. It is updated only from time to time.
 	WaitedSeconds float64 `json:"waitedSeconds,omitempty"`
+	// Running is what the group's clusters have reported of the release, at the latest when the rollout ended. After a
+	// rollback, it is present while the release may still run there.
+	Running *workloads `json:"running,omitempty"`
 	// Sentences has Reason for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
 
@@ -243,6 +255,7 @@ func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 			s.LeftBehind = append(s.LeftBehind, g.GetGroup())
 		}
 	}
+	s.addStillRunning(r)
 	return s
 }
 
@@ -441,8 +454,9 @@ func waveOf(r *catalogv1.Rollout, i int, w *catalogv1.RolloutWave, asOf *time.Ti
 		SoakSeconds: seconds(plan.GetSoak()), SoakedSeconds: seconds(w.GetSoaked()),
 		DeadlineSeconds: seconds(plan.GetDeadline()), Window: plan.GetWindow().GetAllow(),
 		OnFailure: plan.GetOnFailure(), OnOffline: plan.GetOnOffline(), NeedsCanary: plan.GetNeedsCanary(),
-		current: i == int(r.GetWave()),
+		AwaitHealthy: plan.GetAwaitHealthy(), current: i == int(r.GetWave()),
 	}
+	doc.SoakStopped = doc.current && doc.Phase == catalog.WaveSoaking && running.SoakIsStopped(r)
 	for _, x := range w.GetExceptions() {
 		doc.Exceptions = append(doc.Exceptions, RolloutDecision{Past: x.GetPast(), By: x.GetBy(), At: moment(x.GetAt()),
 			Reason: x.GetReason()})
@@ -525,6 +539,7 @@ func groupOf(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) RolloutGroup {
 		Group: g.GetGroup(), Phase: g.GetPhase(), Reason: reason, Before: before,
 		Released: moment(g.GetReleased()), Since: moment(g.GetSince()), Attempts: g.GetAttempts(),
 		WaitedSeconds: seconds(g.GetWaited()), frozen: catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE,
+		Running: workloadsOf(g.GetRunning(), repositoriesOf(r)),
 	}
 }
 
@@ -538,11 +553,12 @@ func seconds(d *durationpb.Duration) float64 {
 // Over reports whether the rollout has ended.
 func (r RolloutSummary) Over() bool { return catalog.Ended(&catalogv1.Rollout{Phase: r.Phase}) }
 
-// Partial returns the groups that a successful rollout skipped or did not complete.
+// Partial returns the groups that a successful rollout skipped or did not complete, and those that were to be healthy
+// and fail.
 func (r Rollout) Partial() (groups []string) {
 	for _, w := range r.Waves {
 		for _, g := range w.Groups {
-			if g.Phase != catalog.GroupSucceeded {
+			if g.Phase != catalog.GroupSucceeded || w.failsIn(g) {
 				groups = append(groups, g.Group)
 			}
 		}

@@ -209,7 +209,7 @@ func (r Rollout) wavesText(s Style) string {
 		notes = append(notes, note)
 		for _, f := range fold(w.Groups) {
 			rows = append(rows, r.foldedRow(w, f))
-			notes = append(notes, f.note(6))
+			notes = append(notes, f.note(6)+wrap(r.workloadsNote(f.groups...), 6, textWidth))
 		}
 	}
 	return interleave(table(s.unlimited(), []string{"WAVE / GROUP", "PHASE", "SINCE", "NOTE"}, rows), notes)
@@ -301,7 +301,7 @@ func (r Rollout) waveNotes(w RolloutWave) (notes []string) {
 	return notes
 }
 
-// windowAndSoak returns the notes about the window and the soak time of an active wave.
+// windowAndSoak returns the notes about the window, the health and the soak time of an active wave.
 func (r Rollout) windowAndSoak(w RolloutWave) (notes []string) {
 	switch {
 	case len(w.Window) == 0:
@@ -312,8 +312,15 @@ func (r Rollout) windowAndSoak(w RolloutWave) (notes []string) {
 	default:
 		notes = append(notes, "window opens "+w.windowText(r.timezone, r.AsOf))
 	}
+	if w.AwaitHealthy && w.Phase == catalog.WaveSoaking {
+		notes = append(notes, "the release must be healthy during the soak")
+	} else if w.AwaitHealthy {
+		notes = append(notes, awaitsHealthText)
+	}
 	switch {
 	case w.SoakSeconds <= 0:
+	case w.SoakStopped:
+		notes = append(notes, fmt.Sprintf("%s after %s of %s", soakStoppedText, span(duration(w.SoakedSeconds)), span(duration(w.SoakSeconds))))
 	case w.Phase == catalog.WaveSoaking:
 		notes = append(notes, fmt.Sprintf("soak time %s, %s left", span(duration(w.SoakSeconds)),
 			span(duration(max(w.SoakSeconds-w.SoakedSeconds, 0)))))
@@ -423,23 +430,24 @@ func some(names []string, most int) string {
 	return phrase.List(names, most)
 }
 
-// fold combines groups with the same phase and reason if there are many. They take the place of the first
+// fold combines groups with the same phase, reason and health if there are many. They take the place of the first
 // one.
 func fold(groups []RolloutGroup) (out []folded) {
-	type key struct{ phase, reason string }
+	type key struct{ phase, reason, workloads string }
+	keyOf := func(g RolloutGroup) key { return key{g.Phase, g.ownReason(), g.Running.common()} }
 	counts := map[key]int{}
 	for _, g := range groups {
-		counts[key{g.Phase, g.Reason}]++
+		counts[keyOf(g)]++
 	}
 	at := map[key]int{}
 	for _, g := range groups {
-		k := key{g.Phase, g.Reason}
+		k := keyOf(g)
 		if i, ok := at[k]; ok && counts[k] > foldAbove {
 			out[i].groups = append(out[i].groups, g)
 			continue
 		}
 		at[k] = len(out)
-		out = append(out, folded{phase: g.Phase, reason: g.Reason, groups: []RolloutGroup{g}})
+		out = append(out, folded{phase: g.Phase, reason: k.reason, groups: []RolloutGroup{g}})
 	}
 	return out
 }
@@ -500,23 +508,27 @@ func (r Rollout) Changes(old *Rollout) (lines []string) {
 		}
 		return ": " + reason
 	}
-	phases, groups := map[string]string{}, map[string]RolloutGroup{}
+	waves, groups := map[string]RolloutWave{}, map[string]RolloutGroup{}
 	if old != nil {
 		for _, w := range old.Waves {
-			phases[w.Name] = w.Phase
+			waves[w.Name] = w
 			for _, g := range w.Groups {
 				groups[g.Group] = g
 			}
 		}
 	}
 	for _, w := range r.Waves {
-		if was, ok := phases[w.Name]; was != w.Phase && (ok || w.Phase != catalog.WavePending) {
+		if was, ok := waves[w.Name]; was.Phase != w.Phase && (ok || w.Phase != catalog.WavePending) {
 			add("wave %s: %s%s", w.Name, w.Phase, why(w.Reason))
 		}
 		for _, g := range w.Groups {
-			if was, ok := groups[g.Group]; ok && (was.Phase != g.Phase || was.Reason != g.Reason && g.Reason != "") || !ok && g.Phase != catalog.GroupPending {
-				add("%s: %s%s", g.Group, g.Phase, why(g.Reason))
+			was, known := groups[g.Group]
+			if change := r.groupChange(was, g); change != "" && (known || g.Phase != catalog.GroupPending) {
+				add("%s: %s", g.Group, change)
 			}
+		}
+		if change := soakChange(waves[w.Name], w); change != "" && r.Phase != catalog.RolloutPaused {
+			add("wave %s: %s", w.Name, change)
 		}
 	}
 	if old == nil || old.Phase != r.Phase || old.Reason != r.Reason && r.Reason != "" {

@@ -113,7 +113,7 @@ func (r *Rollout) addSentences(sites []*adminv1.RolloutSite) {
 			masters = append(masters, s.GetSite())
 		}
 	}
-	possible := reasons.Possible(masters)
+	possible := append(reasons.Possible(masters), r.healthSentences()...)
 	convert := func(text string) *Sentence { return sentenceOf(text, sentence.Stored(text, possible)) }
 	r.Sentences.Reason = convert(r.Reason)
 	for i, w := range r.Waves {

@@ -163,7 +163,7 @@ func (d Status) item(alike []Problem) statusItem {
 		item.Summary = nonEmptyJoin(label, ": ", first.Summary)
 	}
 	if first.Subject.Rollout != "" {
-		item.About = first.Affected
+		item.About, item.Summary = first.Affected, nonEmptyJoin(item.Summary, "; ", first.Fix)
 		if len(item.About) == 0 {
 			item.About = []string{first.Args["title"]}
 		}

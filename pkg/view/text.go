@@ -45,7 +45,7 @@ func (w Where) Text(s Style) string {
 	for _, note := range w.Notes {
 		text += s.paint(yellow, Clean(note)) + "\n"
 	}
-	return text + w.Limits.text(s, w.AsOf) + unreadText(s, w.Unread, w.AsOf)
+	return text + w.Limits.text(s, w.AsOf) + unreadText(s, w.Unread, w.AsOf) + w.runningText(s)
 }
 
 // fewWaiting hides the sites that wait for the same reason as several others.

@@ -34,6 +34,8 @@ type Where struct {
 	// Version and HeldVersion name Digest and Held, such as "2.5.0". They are absent if no other tag tells that.
 	Version     string `json:"version,omitempty"`
 	HeldVersion string `json:"heldVersion,omitempty"`
+	// Running has the groups whose clusters report what they run.
+	Running []groupWorkloads `json:"running,omitempty"`
 }
 
 // Site is the state of one ref at one site.
@@ -102,6 +104,7 @@ func WhereOf(r *adminv1.WhereResponse) Where {
 		Held: r.GetHeld(), Sites: SitesOf(r.GetSites()), Unpublished: unpublishedOf(r.GetUnpublished()),
 		Notes: r.GetNotes(), Limits: limitsOf(r.GetCutOff(), r.GetNoRoot()), Unread: UnreadOf(r.GetUnread()),
 		Size: r.GetSize(), Purged: r.GetPurged(), Version: r.GetVersion(), HeldVersion: r.GetHeldVersion(),
+		Running: groupWorkloadsOf(r.GetRunning()),
 	}
 }
 

@@ -98,7 +98,7 @@ func (s *Server) routes() map[string]http.HandlerFunc {
 	})
 	get("where", func(r *http.Request, f Fabric) (any, error) {
 		return last(view.WhereOf, func(keep func(*adminv1.WhereResponse) error) error {
-			return f.Where(r.Context(), &adminv1.WhereRequest{Ref: r.FormValue("ref")}, keep)
+			return f.Where(r.Context(), &adminv1.WhereRequest{Ref: r.FormValue("ref"), Running: true}, keep)
 		})
 	})
 	get("pending", func(r *http.Request, f Fabric) (any, error) {

@@ -79,6 +79,7 @@ func TestPages_Long(t *testing.T) {
 	t.Run("AsItIs", func(t *testing.T) { asItIs(t, b) })
 	t.Run("Unpublished", func(t *testing.T) { unpublished(t, b) })
 	t.Run("NoPlatform", func(t *testing.T) { noPlatform(t, b) })
+	t.Run("Running", func(t *testing.T) { whatRuns(t, b) })
 	t.Run("Acting", func(t *testing.T) { acting(t, b) })
 	t.Run("Province", func(t *testing.T) { inProvince(t, b) })
 	t.Run("History", func(t *testing.T) { historyBars(t, b) })

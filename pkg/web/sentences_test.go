@@ -112,7 +112,8 @@ func TestSentences(t *testing.T) {
 	if len(found) < 100 {
 		t.Errorf("only %d sentences are found", len(found))
 	}
-	withID := map[string]string{} // errors of package access
+	withID := map[string]string{} // errors of package access, and stored reasons
+	sentences(t, "../../internal/text/reasons/running.go", nil, map[string]int{"New": 1}, withID)
 	sentences(t, "../agent/internal/api/guard/denied.go", nil, map[string]int{"New": 1}, withID)
 	for _, text := range slices.Sorted(maps.Keys(found)) {
 		if withID[text] == "" && !translated(known, text) {

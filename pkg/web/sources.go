@@ -59,13 +59,16 @@ func sourceOf(name string, fabric Fabric) source {
 		}
 	case kind == "where" && named:
 		return func(ctx context.Context, f *feed) error {
-			return fabric.Where(ctx, &adminv1.WhereRequest{Ref: of, Watch: true}, func(r *adminv1.WhereResponse) error {
+			return fabric.Where(ctx, &adminv1.WhereRequest{Ref: of, Watch: true, Running: true}, func(r *adminv1.WhereResponse) error {
 				doc := view.WhereOf(r)
 				p := parts{}
 				for _, s := range doc.Sites {
 					p.put("s/"+s.Site, s)
 				}
-				doc.Sites, doc.AsOf = nil, nil
+				for _, g := range doc.Running {
+					p.put("r/"+g.Group, g)
+				}
+				doc.Sites, doc.Running, doc.AsOf = nil, nil, nil
 				p.put("ref", doc)
 				return p.into(f)
 			})

@@ -38,6 +38,8 @@ type Rollout struct {
 	Ended, Paused, AwaitsApproval, AwaitsCanary bool
 	Repositories                                []string
 	LeftBehind                                  []string // the groups that its rollback no longer waits for
+	StillRunning                                []string // the groups whose clusters run it after its rollback
+	MayStillRun                                 []string // those that ran it, and have no current report
 }
 
 // Group is the last report of a group.

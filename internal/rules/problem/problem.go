@@ -164,6 +164,7 @@ func (l *list) addRollout(f Facts, r Rollout) {
 		behind.Summary = sentence.Quote("may still serve " + r.Title + ", which was rolled back")
 		l.add(behind)
 	}
+	l.addStillRunning(f, r, p)
 	switch {
 	case r.Ended:
 		return

@@ -143,6 +143,10 @@ var samples = map[string]sample{
 	"rollout-paused":   {"paused", "暂停", "", rolloutIn("paused", &catalogv1.RolloutGroup{})},
 	"rollout-canary":   {"rollout show", "无响应", "", rolloutIn("running", &catalogv1.RolloutGroup{Awaited: true})},
 
+	"rollback-still-runs": {"still runs shop/web:stable", "仍在运行已回滚的 shop/web:stable", "", func(f *Facts, m *adminv1.TreeMember) {
+		rolloutIn("rolled-back", &catalogv1.RolloutGroup{Group: "hq", Running: &catalogv1.Running{State: "failing"}})(f, m)
+		f.Rollouts[0].Undone, f.Rollouts[0].Ended = &catalogv1.Undone{}, timestamppb.Now()
+	}},
 	"disk-low": {"60 MiB free", "磁盘仅剩 60", "60 MiB free", func(_ *Facts, m *adminv1.TreeMember) {
 		m.Disk = &treev1.Disk{Free: 60 << 20, Total: 1 << 30, LowSince: timestamppb.Now()}
 		m.RegistryDisk = m.Disk

@@ -21,5 +21,5 @@ func Possible(masters []string) (all []*sentence.Sentence) {
 	for _, site := range masters {
 		all = append(all, RegistryDown(site))
 	}
-	return all
+	return append(all, silences()...)
 }

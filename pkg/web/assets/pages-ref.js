@@ -10,6 +10,7 @@ import { t, stateName } from "./words.js";
 import { groupLink, image, loading, section, siteLink, table, versionWord } from "./parts.js";
 import { rolloutCard } from "./pages-rollouts.js";
 import { regionalCard, regionalOf } from "./regional.js";
+import { runningSection } from "./running.js";
 import { rolloutsOf } from "./steering.js";
 import { reasonCell, unpublishedPush } from "./pages-why.js";
 import { unpublishedOf } from "./unpublished.js";
@@ -35,7 +36,8 @@ export function refPage(live, ref, go) {
       swap(head, summary(doc, sites), progress(doc, sites, sitesOf(groupsOf(live.get("tree")))), (doc.unpublished || []).map(unpublishedPush), (doc.notes || []).map((n) => h("p", { class: "callout" }, said(n))));
       way.firstChild.textContent = t("ref.path");
       diagram.show(steps(groupsOf(live.get("tree")), sites));
-      swap(late, notYet(sites, ref, live));
+      const running = [...parts].filter(([key]) => key.startsWith("r/")).map(([, x]) => x);
+      swap(late, notYet(sites, ref, live), runningSection(running, sites, all ? Infinity : listed));
       const rollouts = [...rolloutsOf(live, ref).map(rolloutCard), ...regionalOf(live, ref).map(regionalCard)].slice(0, rolloutsListed);
       swap(rest, rollouts.length > 0 ? section(t("rollouts.title"), h("ul", { class: "cards" }, rollouts)) : null,
         matrix(sites, ref), all ? section(t("ref.all"), listOf(sites, ref, live)) : h("p", {}, h("button", { type: "button", "data-all": true, "data-key": "all" }, t("ref.more", count(sites.length)))));

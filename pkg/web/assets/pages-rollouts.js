@@ -8,6 +8,7 @@ import { finder } from "./finder.js";
 import { clock, fullName, moment, nameOf, short, span, stamp, timeOfDay } from "./format.js";
 import { groupsOf } from "./fabric.js";
 import { regionalCard, regionalOf } from "./regional.js";
+import { groupNotes } from "./running.js";
 import { said, textOf } from "./sentences.js";
 import { t, stateName } from "./words.js";
 import { over, retry, rolloutName, rolloutsOf, skip, sourceTag, steer, verbOf } from "./steering.js";
@@ -88,9 +89,10 @@ function wave(r, w, number, start, end, live) {
   const [done, back] = ["succeeded", "rolled-back"].map((phase) => w.groups.filter((g) => g.phase === phase).length);
   return h("li", { class: "wave " + kindOf(w.phase) + (current ? " current" : "") },
     h("div", { class: "wave-head" }, glyph(w.phase, 20), h("h3", {}, w.name), h("span", { class: "state " + kindOf(w.phase) }, stateName(w.phase)), h("span", { class: "quiet" }, back > 0 ? t("rollout.groups.back", back, w.groups.length) : t("rollout.groups", done, w.groups.length)), soak(r, w, live)),
-    bar(w, start, end, live), w.reason ? h("p", { class: "reason" }, textOf(w, "reason")) : null, groups(w, r.id + " " + number, (g) => [retry(r, number, g), skip(r, number, g)]),
+    bar(w, start, end, live), w.reason ? h("p", { class: "reason" }, textOf(w, "reason")) : null, groups(r, w, r.id + " " + number, (g) => [retry(r, number, g), skip(r, number, g)]),
     h("ul", { class: "notes" }, w.gates.map((g) => h("li", {}, stateWord(g.result, t("rollout.gate", t("rollout.gate." + g.kind), t("rollout.gate." + g.when), stateName(g.result))), g.url ? [" ", h("code", {}, g.url)] : null, metric(g.metric, g.detail), g.by ? " · " + t("rollouts.by", g.by) : null, g.skipped ? " · " + t("rollout.skipped", said(g.skipped)) : null, g.detail ? h("span", { class: "quiet" }, " ", said(g.detail)) : null)),
       w.window ? h("li", {}, h("code", {}, w.window.join(", ")), ` (${w.windowZone}) `, w.windowNext ? (moment(w.windowNext).getTime() <= live.now() ? t("rollout.window.open") : t("rollout.window.next", stamp(w.windowNext))) : t("rollout.window.never")) : null,
+      w.awaitHealthy ? h("li", { class: "quiet" }, t("running.awaited")) : null,
       h("li", { class: "quiet" }, t("rollout.limits", w.maxConcurrent, w.maxFailures, t("then." + w.onFailure), t(w.needsCanary ? "offline.canary" : "offline." + w.onOffline)), w.deadlineSeconds > 0 ? " · " + t("rollout.deadline", span(w.deadlineSeconds)) : null)));
 }
 
@@ -118,6 +120,7 @@ function soak(r, w, live) {
     const done = w.phase === "succeeded" || w.soakedSeconds >= w.soakSeconds;
     return done || !(w.closed || over.has(r.phase)) ? h("span", { class: "quiet soak" }, t(done ? "rollout.soak.done" : "rollout.soak.then", span(w.soakSeconds))) : null;
   }
+  if (w.soakStopped) return h("span", { class: "soak" }, stateWord("paused", t("rollout.soak.stopped", span(w.soakedSeconds), span(w.soakSeconds))));
   const soaked = Math.min(w.soakSeconds, w.soakedSeconds + (Date.now() - (w.heardAt ?? Date.now())) / 1000), left = w.soakSeconds - soaked, round = 2 * Math.PI * 15;
   return h("span", { class: "soak running" }, s("svg", { viewBox: "0 0 40 40", width: 40, height: 40, "aria-hidden": "true" }, s("circle", { class: "rail", cx: 20, cy: 20, r: 15 }),
     s("circle", { class: "hand", cx: 20, cy: 20, r: 15, "stroke-dasharray": `${(round * soaked / w.soakSeconds).toFixed(1)} ${round.toFixed(1)}`, transform: "rotate(-90 20 20)" })),
@@ -134,15 +137,16 @@ function folded(key, chips) {
   return el;
 }
 
-function groups(w, key, button) {
-  const chip = (g) => h("li", { class: "groupchip " + kindOf(g.phase) }, glyph(g.phase), groupLink(g.group), h("span", { class: "quiet" }, stateName(g.phase)), g.reason ? h("span", { class: "why" }, textOf(g, "reason")) : null, button(g));
+function groups(r, w, key, button) {
+  const chip = (g) => h("li", { class: "groupchip " + kindOf(g.phase) }, glyph(g.phase), groupLink(g.group), h("span", { class: "quiet" }, stateName(g.phase)), groupNotes(r, g), button(g));
   const sorted = [...w.groups].sort((a, b) => (severity[b.phase] ?? 5) - (severity[a.phase] ?? 5) || (a.group < b.group ? -1 : 1));
   if (sorted.length <= manyGroups) return h("ul", { class: "groupchips" }, sorted.map(chip));
   const inPhase = (...phases) => sorted.filter((g) => phases.includes(g.phase));
-  const named = [...inPhase("failed", "offline", "skipped"), ...inPhase("running", "staging", "rolling-back")].slice(0, manyGroups);
-  const steerable = sorted.filter((g) => !named.includes(g) && button(g).some(Boolean));
+  const unhealthy = inPhase("succeeded", "rolled-back").filter((g) => g.running && (r.undone || g.running.state !== "healthy"));
+  const named = [...inPhase("failed", "offline", "skipped"), ...unhealthy, ...inPhase("running", "staging", "rolling-back")].slice(0, manyGroups);
+  const others = sorted.filter((g) => !named.includes(g) && (g.running || button(g).some(Boolean)));
   return [h("div", { class: "cells" }, sorted.map((g) => h("a", { class: "cell", href: "#/group/" + encodeURI(g.group), "aria-label": t("ref.cell", fullName(g.group), stateName(g.phase)), title: nameOf(g.group) + " · " + stateName(g.phase), "data-key": "g " + g.group }, glyph(g.phase, 18)))),
-    h("ul", { class: "groupchips" }, named.map(chip)), steerable.length > 0 ? folded(key, steerable.map(chip)) : null];
+    h("ul", { class: "groupchips" }, named.map(chip)), others.length > 0 ? folded(key, others.map(chip)) : null];
 }
 
 function receipt(r, sites) {

@@ -27,6 +27,7 @@ const zh = {
   "registry-disk-low": "镜像仓库的磁盘仅剩 {free}",
   "registry-open": "任何人都可以向镜像仓库推送",
   "rollback-incomplete": "可能仍在提供已回滚的 {title}",
+  "rollback-still-runs": "可能仍在运行已回滚的 {title}",
   "rollout-approval": "上线单等待审批",
   "rollout-canary": "上线单等待至少一个分组完成验证",
   "rollout-paused": "上线单已暂停",
@@ -43,7 +44,7 @@ const zh = {
 const silences = ["unreachable", "not-heard-of"];
 
 // The sentences of these causes name more than the table does.
-const detailed = ["tags-lost", "visibility-differs"];
+const detailed = ["rollback-still-runs", "tags-lost", "visibility-differs"];
 
 /**
  * problemWords returns the summary and the fix.

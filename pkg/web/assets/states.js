@@ -13,6 +13,7 @@ const kinds = {
   syncing: "busy", delivering: "busy", running: "busy", staging: "busy", soaking: "busy", checking: "busy", "rolling-back": "busy",
   behind: "wait", waiting: "wait", "awaiting-approval": "wait", "awaiting-window": "wait", paused: "wait",
   degraded: "bad", failed: "bad", aborted: "bad", drifted: "bad", unpublished: "bad", Warning: "bad",
+  healthy: "good", starting: "busy", "not-deployed": "wait", failing: "bad",
   conflict: "clash", unreachable: "dead",
 };
 

@@ -51,7 +51,7 @@ export const retry = (r, number, g) => ((g.phase === "failed" || g.phase === "sk
 
 // skip returns the button that lets a rollout continue without a group of the wave with this number, or null.
 export function skip(r, number, g) {
-  const finished = ["succeeded", "rolled-back", "skipped"].includes(g.phase);
+  const finished = ["succeeded", "rolled-back", "skipped"].includes(g.phase) && !r.awaited?.includes(g.group);
   const awaited = goesBack(r) ? g.phase !== "pending" : number >= r.waveNumber;
   if (over.has(r.phase) || finished || !awaited) return null;
   const ask = goesBack(r) ? "ask.skip.back" : "ask.skip";

@@ -8,6 +8,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -17,6 +18,8 @@ const (
 	// that a service takes, which has 2,048 bytes.
 	maxMessageRefs   = 120
 	maxMessageReason = 240
+	// maxMessageHealth is in bytes.
+	maxMessageHealth = 300
 	// handover is how old a step may be that a new root reports in a chat. The previous root has probably reported
 	// older ones, and people should not get a message twice.
 	handover = 2 * time.Minute
@@ -92,11 +95,48 @@ func messageOf(s Step, now time.Time) string {
 	if !s.fresh && !waits && (asks || now.Sub(s.step.GetAt().AsTime()) > handover) {
 		return ""
 	}
-	lines := []string{"fanout: " + titleOf(r) + " " + what}
-	if reason = oneLineUpTo(reason, maxMessageReason); reason != "" {
-		lines = append(lines, reason)
+	reason = oneLineUpTo(reason, maxMessageReason)
+	lines := append([]string{"fanout: " + titleOf(r) + " " + what, reason, healthOf(r, reason)}, todo...)
+	return strings.Join(slices.DeleteFunc(lines, func(line string) bool { return line == "" }), "\n")
+}
+
+// healthOf returns a line on how the release runs, with the worst group. It is empty if no cluster reports, or if the
+// reason of the message has those words.
+func healthOf(r *catalogv1.Rollout, reason string) string {
+	var concerned []*catalogv1.RolloutGroup
+	healthy, rolledBack := 0, r.GetPhase() == catalog.RolloutRolledBack
+	for _, g := range r.GetGroups() {
+		switch {
+		case g.GetRunning() == nil:
+		case g.GetRunning().GetState() == running.Healthy && !rolledBack:
+			healthy++
+		default:
+			concerned = append(concerned, g)
+		}
 	}
-	return strings.Join(append(lines, todo...), "\n")
+	if len(concerned) == 0 {
+		if healthy == 0 {
+			return ""
+		}
+		return "Workloads are healthy in " + phrase.Count(healthy, "group")
+	}
+	worst := slices.MinFunc(concerned, func(a, b *catalogv1.RolloutGroup) int {
+		return running.Compare(a.GetRunning(), b.GetRunning())
+	})
+	lead, others, words := "Workloads in ", "Not healthy either: ", running.Describe(worst.GetRunning())
+	switch {
+	case strings.Contains(reason, words):
+		return ""
+	case rolledBack && worst.GetRunning().GetState() == running.Unknown:
+		lead, others = "It may still run in ", "Not back either: "
+	case rolledBack:
+		lead, others = "It still runs in ", "Not back either: "
+	}
+	line := phrase.Clip(oneLineUpTo(lead+worst.GetGroup()+": "+words, maxMessageHealth), maxMessageHealth)
+	if more := len(concerned) - 1; more > 0 {
+		line += ". " + others + phrase.Count(more, "more group")
+	}
+	return line
 }
 
 // isLast reports whether no later step of the rollout is of the same kind.

@@ -29,6 +29,9 @@ func (o *Overview) WhereNow(
 	if !req.GetReported() {
 		o.Confirm(ctx, req.GetWatch(), Reported{Record: rec, Sites: w.GetSites()})
 	}
+	if req.GetRunning() && !req.GetReported() && w.GetNoRoot() == "" {
+		w.Running = o.runningAt(ctx, w.GetSites(), ref, rec, req.GetWatch())
+	}
 	return w
 }
 

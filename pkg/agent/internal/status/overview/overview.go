@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/clusters"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
@@ -41,6 +42,7 @@ type Deps struct {
 	Store     naming.Store
 	Explainer *causes.Explainer
 	History   *history.History
+	Clusters  *clusters.Reports
 	// Compare queues a ref whose tag was found to differ.
 	Compare func(catalog.Ref)
 }
@@ -52,14 +54,16 @@ type Overview struct {
 	// Ready asks sites whether they are ready for a rollout.
 	Ready route.Poller
 
-	shown  *shown
-	former lru.Cache[catalog.Ref, []formerRecord]
+	shown   *shown
+	running *runningPoll
+	former  lru.Cache[catalog.Ref, []formerRecord]
 }
 
 // New returns the overview of a site.
 func New(deps Deps) *Overview {
 	o := &Overview{Deps: deps}
 	o.shown = newShown(o.askShown)
+	o.running = newRunningPoll(deps.Clusters.Ask)
 	o.former = lru.New[catalog.Ref, []formerRecord](maxFormerRefs)
 	return o
 }

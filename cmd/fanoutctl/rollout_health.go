@@ -1,0 +1,46 @@
+package main
+
+import (
+	"fmt"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/screen"
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// printHealth names the groups in which a release is not healthy at the end of its rollout, or still runs after its
+// rollback.
+func (a *app) printHealth(r view.Rollout) {
+	var lines []string
+	for _, w := range r.Waves {
+		for _, g := range w.Groups {
+			if g.Running == nil {
+				continue
+			}
+			if what := healthWarning(g.Running.State, r.Undone != nil); what != "" {
+				lines = append(lines, fmt.Sprintf("Warning: the release %s in %s: %s", what, g.Group, g.Running.Summary))
+			}
+		}
+	}
+	if more := len(lines) - maxSitesNamed; more > 0 {
+		lines = append(lines[:maxSitesNamed], fmt.Sprintf("… and %d more; to see them, run: fanoutctl rollout show %s", more, r.ID))
+	}
+	for _, line := range lines {
+		fmt.Fprintln(a.stderr, screen.Clean(line))
+	}
+}
+
+// healthWarning returns what is wrong with a release in a state. It is empty if nothing is.
+func healthWarning(state string, rolledBack bool) string {
+	switch {
+	case rolledBack && state == running.NotDeployed, !rolledBack && state == running.Healthy:
+		return ""
+	case rolledBack && state == running.Unknown:
+		return "may still run"
+	case rolledBack:
+		return "still runs"
+	case state == running.Failing:
+		return "is not healthy"
+	}
+	return "is not known to be healthy"
+}

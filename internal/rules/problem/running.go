@@ -1,0 +1,42 @@
+package problem
+
+import (
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+)
+
+// maxNamedGroups bounds the groups in a summary.
+const maxNamedGroups = 3
+
+// addStillRunning adds a problem if clusters have not left a release that was rolled back. p has what all problems of the
+// rollout share.
+func (l *list) addStillRunning(f Facts, r Rollout, p Problem) {
+	certain, silent := f.inTree(r.StillRunning), f.inTree(r.MayStillRun)
+	p.Cause, p.Affected = cause.RollbackStillRuns, slices.Concat(certain, silent)
+	if len(p.Affected) == 0 {
+		return
+	}
+	p.Summary = sentence.New("rollback-may-run", "may still run %s, which was rolled back", r.Title)
+	if len(certain) > 0 {
+		p.Summary = sentence.New("rollback-still-runs", "still runs %s, which was rolled back", r.Title)
+		p.Fix = sentence.New("fix-rollback-still-runs", "let the clusters deploy the previous release, or stop those workloads")
+	}
+	if len(silent) > 0 {
+		names := sentence.List(silent, maxNamedGroups)
+		p.Summary = sentence.Detailed(p.Summary, sentence.New("rollback-no-report", "no current report from %s", names))
+		p.Fix = sentence.Join(p.Fix, sentence.New("fix-rollback-no-report", "check the reporters and the link of %s", names))
+	}
+	l.add(p)
+}
+
+// inTree returns some groups without those that have left the tree.
+func (f Facts) inTree(paths []string) (found []string) {
+	for _, g := range f.Groups {
+		if slices.Contains(paths, g.Path) {
+			found = append(found, g.Path)
+		}
+	}
+	return found
+}

@@ -1,0 +1,89 @@
+package reasons
+
+import (
+	"strings"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// GroupUnreachable is why a group was not asked what runs there.
+func GroupUnreachable() *sentence.Sentence {
+	return sentence.New("running-unreachable", "the group is unreachable")
+}
+
+// GroupLate is why the answer of a group is missing.
+func GroupLate() *sentence.Sentence {
+	return sentence.New("running-late", "the group did not answer in time")
+}
+
+// TooManyQuestions is why a reachable group was not asked.
+func TooManyQuestions() *sentence.Sentence {
+	return sentence.New("running-limited", "too many groups were asked just now; try again in a few seconds")
+}
+
+// NotAsked returns the sentence of one of the three reasons above, or else a quote.
+func NotAsked(text string) *sentence.Sentence {
+	return sentence.Of(text, GroupUnreachable(), GroupLate(), TooManyQuestions())
+}
+
+// NotHealthy is how the reason of a group begins that has missed the deadline for its health.
+func NotHealthy(deadline time.Duration) *sentence.Sentence {
+	return sentence.New("running-overdue", "not healthy within %s", deadline)
+}
+
+// silences are the reasons about groups that fall silent after they got a release.
+func silences() []*sentence.Sentence {
+	return []*sentence.Sentence{
+		sentence.New("soak-untested", "waits because no group tests the release"),
+		sentence.New("soak-unreachable", "unreachable during the soak"),
+		sentence.New("running-lost", "unreachable since it got the release"),
+	}
+}
+
+// Running is running.Describe as a sentence. repositories are those that its reason may name.
+func Running(r *catalogv1.Running, repositories []string) *sentence.Sentence {
+	s := sentence.State(r.GetState())
+	switch r.GetState() {
+	case running.NotDeployed:
+		s = sentence.New("running-not-deployed", "not deployed")
+	case running.Unknown:
+		s = sentence.New("running-unknown", "health unknown")
+	}
+	if r.GetCluster() != "" && r.GetState() != running.Healthy {
+		s = sentence.New("running-in", "%s in cluster %s", s, r.GetCluster())
+	}
+	if r.GetTotal() > 0 {
+		s = sentence.New("running-ready", "%s, %s of %s ready", s, r.GetReady(), r.GetTotal())
+	}
+	if r.GetReason() != "" {
+		s = sentence.Colon(s, RunningReason(r.GetReason(), repositories))
+	}
+	return s
+}
+
+// RunningReason returns the sentence of a reason that fanout has written. The words of a cluster stay as they are.
+func RunningReason(text string, repositories []string) *sentence.Sentence {
+	possible := []*sentence.Sentence{
+		sentence.New("running-silent", "its reporter is silent"),
+		sentence.New("running-stale", "it has not reported since the release"),
+		sentence.New("running-no-reporter", "the group has no reporter"),
+		sentence.New("running-not-answered", "the group has not answered yet"),
+		sentence.New("running-no-digest", "no cluster reports a digest that this release changes"),
+		sentence.New("running-too-many", "newer rollouts ask the group about too many images"),
+		GroupUnreachable(),
+	}
+	_, digest, _ := strings.Cut(text, "@")
+	_, detail, _ := strings.Cut(text, ": ")
+	for _, repository := range repositories {
+		if strings.Contains(text, repository) {
+			possible = append(possible,
+				sentence.New("running-other", "it still runs %s", repository+"@"+digest),
+				sentence.New("running-other-starts", "another image of %s starts there", repository),
+				sentence.New("running-other-fails", "another image of %s fails there: %s", repository, detail))
+		}
+	}
+	return sentence.Of(text, append(possible, sentence.Value(text))...)
+}

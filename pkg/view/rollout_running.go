@@ -1,0 +1,152 @@
+package view
+
+import (
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/reasons"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+)
+
+// The texts here say "workloads", because "running" is a phase of rollouts, waves and groups.
+
+const (
+	awaitsHealthText = "waits until the release is healthy"
+	soakStoppedText  = "the soak is stopped"
+)
+
+// addStillRunning lists the groups whose clusters have not left a release that was rolled back.
+func (s *RolloutSummary) addStillRunning(r *catalogv1.Rollout) {
+	if r.GetUndone() == nil {
+		return
+	}
+	for _, g := range r.GetGroups() {
+		switch g.GetRunning().GetState() {
+		case "", running.NotDeployed:
+		case running.Unknown:
+			s.MayStillRun = append(s.MayStillRun, g.GetGroup())
+		default:
+			s.StillRunning = append(s.StillRunning, g.GetGroup())
+		}
+	}
+}
+
+func repositoriesOf(r *catalogv1.Rollout) (names []string) {
+	for _, it := range r.GetItems() {
+		names = append(names, it.GetRepository())
+	}
+	for _, it := range r.GetUnchanged() {
+		names = append(names, it.GetRepository())
+	}
+	return names
+}
+
+// failsIn reports whether a wave awaits health, and the release fails in one of its groups. That can begin after the wave.
+func (w RolloutWave) failsIn(g RolloutGroup) bool {
+	return w.AwaitHealthy && g.Running.state() == running.Failing
+}
+
+// ownReason returns the reason of a group without the words about its workloads.
+func (g RolloutGroup) ownReason() string {
+	if g.Running == nil {
+		return g.Reason
+	}
+	return strings.TrimSuffix(strings.TrimSuffix(g.Reason, g.Running.Summary), ": ")
+}
+
+// common returns the words that the workloads of several groups can share.
+func (w *workloads) common() string {
+	if w == nil {
+		return ""
+	}
+	return running.Describe(&catalogv1.Running{State: w.State, Reason: w.Reason})
+}
+
+// workloadsLabel says what the reports in a rollout are about.
+func (r Rollout) workloadsLabel() string {
+	switch {
+	case r.Undone != nil:
+		return "workloads that still have the release"
+	case r.Over():
+		return "workloads when the rollout ended"
+	}
+	return "workloads"
+}
+
+// workloadsNote says how the release runs in groups that share a line. It is empty if they have reported nothing.
+func (r Rollout) workloadsNote(groups ...RolloutGroup) string {
+	first := groups[0].Running
+	switch {
+	case first == nil:
+		return ""
+	case len(groups) > 1:
+		return r.workloadsLabel() + ": " + first.common()
+	}
+	return r.workloadsLabel() + ": " + first.Summary
+}
+
+// groupChange describes a group that has changed. It is empty if only the counts of its workloads have.
+func (r Rollout) groupChange(was, g RolloutGroup) string {
+	hasNewReason := g.ownReason() != "" && g.ownReason() != was.ownReason()
+	hasNewHealth := g.Running != nil && g.Running.common() != was.Running.common()
+	if was.Phase == g.Phase && !hasNewReason && !hasNewHealth {
+		return ""
+	}
+	return nonEmptyJoin(nonEmptyJoin(g.Phase, ": ", g.ownReason()), "; ", r.workloadsNote(g))
+}
+
+// soakChange says that the clock of a soak has stopped or started again. It is empty if neither happened.
+func soakChange(was, w RolloutWave) string {
+	switch {
+	case w.SoakStopped && !was.SoakStopped:
+		return soakStoppedText
+	case was.SoakStopped && !w.SoakStopped && w.Phase == catalog.WaveSoaking:
+		return "the soak continues"
+	}
+	return ""
+}
+
+// workloadsReport returns a section for the groups whose clusters have reported, if there are any.
+func (r Rollout) workloadsReport() []reportTable {
+	label := r.workloadsLabel()
+	t := reportTable{
+		Title: strings.ToUpper(label[:1]) + label[1:],
+		Head:  []string{"Wave", "Group", "Awaited", "Health", "Ready", "Cluster", "Reason"},
+	}
+	for _, w := range r.Waves {
+		awaited := "no"
+		if w.AwaitHealthy {
+			awaited = "yes"
+		}
+		for _, g := range w.Groups {
+			if x := g.Running; x != nil {
+				t.Rows = append(t.Rows, []string{w.Name, g.Group, awaited, x.State, x.readyText(), x.Cluster, x.Reason})
+			}
+		}
+	}
+	if len(t.Rows) == 0 {
+		return nil
+	}
+	return []reportTable{t}
+}
+
+// healthSentences returns the sentences on health that the stored texts of a rollout may include. Longer ones come before
+// their parts.
+func (r Rollout) healthSentences() (all []*sentence.Sentence) {
+	for _, w := range r.Waves {
+		if !w.AwaitHealthy {
+			continue
+		}
+		overdue := reasons.NotHealthy(duration(w.DeadlineSeconds))
+		for _, g := range w.Groups {
+			if x := g.Running; x != nil && x.State != running.Healthy {
+				state := x.Sentences.Summary.Message(x.Summary)
+				all = append(all, sentence.Colon(overdue, state), state)
+			}
+		}
+		all = append(all, overdue)
+	}
+	return all
+}
