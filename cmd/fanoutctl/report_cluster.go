@@ -27,6 +27,9 @@ type reportFlags struct {
 	healthy, starting, failing []string
 	reason                     string
 	empty, retire              bool
+
+	kubernetes bool
+	namespaces []string
 }
 
 func (a *app) reportCommand() *cobra.Command {
@@ -40,13 +43,21 @@ runs images, such as a machine with Compose or Podman. Waves with "await: health
 A report replaces the last one of its cluster, so name ALL images in one command. Repeat it before --ttl is over.
 If an image is named twice, the worse state counts. One that could not be pulled needs no digest.
 
+With --kubernetes, it runs in a pod, and reports the workloads of some namespaces until it is stopped. The Helm
+chart starts that pod if you set reporter.namespaces.
+
 It needs a token from "fanoutctl token create --reporter", the role operator, or the agent's socket.`,
 		Example: `  fanoutctl report --healthy shop/web@$WEB --failing shop/db@$DB --reason 'exit code 1'
   fanoutctl report --server sz-a.example.com:7400 --token-file reporter.token --empty
   fanoutctl report --cluster till-3 --retire`,
 		Args:              noArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
-		RunE:              func(cmd *cobra.Command, _ []string) error { return a.reportOnce(cmd.Context(), &r) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if r.kubernetes || len(r.namespaces) > 0 {
+				return a.reportKubernetes(cmd, &r)
+			}
+			return a.reportOnce(cmd.Context(), &r)
+		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&r.cluster, "cluster", "", "name of the cluster, unique in its group (default: the host name)")
@@ -58,6 +69,8 @@ It needs a token from "fanoutctl token create --reporter", the role operator, or
 	f.StringVar(&r.reason, "reason", "", "why the images are starting or failing")
 	f.BoolVar(&r.empty, "empty", false, "report that nothing runs at the cluster now")
 	f.BoolVar(&r.retire, "retire", false, "report that the cluster is gone, so that no wave waits for it")
+	f.BoolVar(&r.kubernetes, "kubernetes", false, "keep reporting what runs in the Kubernetes cluster of this pod")
+	f.StringSliceVar(&r.namespaces, "namespace", nil, "with --kubernetes: namespace whose workloads count; can be repeated")
 	return cmd
 }
 

@@ -4,6 +4,7 @@ package kubereport
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"time"
@@ -24,6 +25,8 @@ const (
 	// repeatLog is how often an error that lasts is logged.
 	repeatLog = time.Minute
 )
+
+var errSiteSilent = errors.New("the site has not answered in time: check that the pod can reach its agents, and that they have a leader")
 
 // Send delivers one report to the site.
 type Send func(ctx context.Context, images []*adminv1.ReportedImage, ttl time.Duration) error
@@ -78,7 +81,7 @@ func (r reporter) round(ctx context.Context) (pause time.Duration, _ error) {
 		return maxPause, fmt.Errorf("the namespaces run %d images, and the limit is %d: divide them among several reporters",
 			len(images), running.MaxImages)
 	}
-	sending, stopSending := context.WithTimeout(ctx, sendTimeout)
+	sending, stopSending := context.WithTimeoutCause(ctx, sendTimeout, errSiteSilent)
 	defer stopSending()
 	return pause, r.send(sending, images, ttlFactor*pause)
 }

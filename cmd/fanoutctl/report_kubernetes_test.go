@@ -1,0 +1,21 @@
+package main
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestReportKubernetes_Refuses(t *testing.T) {
+	for flags, want := range map[string]string{
+		"--namespace shop --empty":                              "only for --kubernetes",
+		"--kubernetes --cluster east":                           "Name them with --namespace",
+		"--kubernetes --namespace shop":                         "Set it with --cluster",
+		"--kubernetes --namespace shop --cluster east --retire": "Leave out --retire",
+		"--kubernetes --namespace shop,* --cluster east":        "no name of a namespace",
+		"--kubernetes --namespace shop --cluster east":          "must run in a pod",
+	} {
+		if r := runCtl(t, strings.Fields("report "+flags)...); r.code == 0 || !strings.Contains(r.err, want) {
+			t.Errorf("%s: got %+v, want %q", flags, r, want)
+		}
+	}
+}
