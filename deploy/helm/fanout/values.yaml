@@ -44,6 +44,17 @@ expose:
   ip: ""                     # the address to ask for, with LoadBalancer or ClusterIP
   annotations: {}
 
+# The reporter tells the site what runs in this cluster, so that waves can wait for healthy pods: see docs/deploy.md.
+reporter:
+  namespaces: []             # such as [shop]. This turns it on. They must exist, and it can only read them.
+  cluster: ""                # a name that is unique in the group. Default: that of the pods, without their number
+  secret: ""                 # secret with the key token. Default: the chart makes one
+  # For a cluster whose site is elsewhere: the agents of its group, such as [sz-a.example.com:7400]. The release then
+  # has only the reporter, and needs cluster and secret.
+  servers: []
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
+
 # Without join, each pod has a certificate in the secret POD-tls, with the keys tls.crt, tls.key and ca.crt.
 # cert-manager writes them if you name an issuer. Without it, create them: see "fanoutctl ca issue".
 tls:

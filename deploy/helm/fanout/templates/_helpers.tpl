@@ -27,8 +27,8 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 
 {{/*
-The values join, trust and expose, with their defaults. "helm upgrade --reuse-values" of a release that is older than these
-values has none of them.
+The values join, trust, expose and reporter, with their defaults. "helm upgrade --reuse-values" of a release that is older
+than these values has none of them.
 */}}
 {{- define "fanout.join" -}}
 {{- merge (deepCopy (.Values.join | default dict)) (dict "enabled" false "addresses" list "authorities" list "tokens" dict) | toYaml -}}
@@ -51,6 +51,17 @@ values has none of them.
   {{- if regexMatch "^[0-9.]+$|:" . -}}{{- $ips = append $ips . -}}{{- else -}}{{- $names = append $names . -}}{{- end -}}
 {{- end -}}
 {{- merge $expose (dict "names" $names "ips" $ips) | toYaml -}}
+{{- end -}}
+
+{{- define "fanout.reporter" -}}
+{{- $name := include "fanout.name" . -}}
+{{- $defaults := dict "namespaces" list "servers" list "cluster" $name "secret" (printf "%s-reporter" $name) -}}
+{{- merge (deepCopy (.Values.reporter | default dict)) $defaults | toYaml -}}
+{{- end -}}
+
+{{/* "true" unless the release has only a reporter. */}}
+{{- define "fanout.hasSite" -}}
+{{- if not (include "fanout.reporter" . | fromYaml).servers -}}true{{- end -}}
 {{- end -}}
 
 {{/* "true" at headquarters, and otherwise empty. */}}
@@ -124,11 +135,14 @@ values has none of them.
 {{- if include "fanout.trustSecret" . -}}
   {{- $_ := set $config "trust" (dict "root" "/etc/fanout-trust/root.pub" "key" "/etc/fanout-trust/signing.key" "records" "signed") -}}
 {{- end -}}
+{{- if (include "fanout.reporter" . | fromYaml).namespaces -}}
+  {{- $_ := set $config "reporter" (dict "tokenFile" "/etc/fanout-reporter/token") -}}
+{{- end -}}
 {{- if $webhook -}}{{- $_ := set $config "webhook" $webhook -}}{{- end -}}
 {{- mergeOverwrite $config (deepCopy .Values.config) | toYaml -}}
 {{- end -}}
 
-{{/* What the pods of the agents share with those that only fetch their image. */}}
+{{/* What all pods of a release share. */}}
 {{- define "fanout.podSettings" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false

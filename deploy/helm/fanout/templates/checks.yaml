@@ -13,6 +13,19 @@
   {{- end -}}
 {{- end -}}
 
+{{- if not (include "fanout.hasSite" .) -}}
+  {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "fanout.name" .) -}}
+  {{- if or $installed $join.enabled $embedded .Values.tls.trustDomain .Values.tls.issuerRef.name -}}
+    {{- fail "reporter.servers installs only a reporter, but this release has a site: remove it, since a site needs only reporter.namespaces" -}}
+  {{- else if not .Values.reporter.namespaces -}}
+    {{- fail "set reporter.namespaces to the namespaces whose workloads count, such as {shop}" -}}
+  {{- else if not .Values.reporter.cluster -}}
+    {{- fail "set reporter.cluster to a name that no other cluster of the group has, such as east" -}}
+  {{- else if not .Values.reporter.secret -}}
+    {{- fail "set reporter.secret to a secret whose key token has the output of \"fanoutctl token create --reporter NAME\"" -}}
+  {{- end -}}
+{{- end -}}
+
 {{- if $join.enabled -}}
   {{- if .Values.tls.issuerRef.name -}}
     {{- fail "join.enabled and tls.issuerRef both give the pods their certificates: remove one of them" -}}

@@ -1,3 +1,4 @@
+{{- if include "fanout.hasSite" . -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -6,3 +7,4 @@ metadata:
 data:
   fanoutd.yaml: |
     {{- include "fanout.config" . | nindent 4 }}
+{{- end }}

@@ -1,4 +1,4 @@
-{{- if .Values.monitoring.enabled }}
+{{- if and .Values.monitoring.enabled (include "fanout.hasSite" .) }}
 {{- $name := include "fanout.name" . -}}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

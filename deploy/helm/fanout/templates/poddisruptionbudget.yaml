@@ -1,3 +1,4 @@
+{{- if include "fanout.hasSite" . -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -7,3 +8,4 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "fanout.selector" . | nindent 6 }}
+{{- end }}

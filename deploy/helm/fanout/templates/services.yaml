@@ -1,3 +1,4 @@
+{{- if include "fanout.hasSite" . -}}
 {{- $name := include "fanout.name" . -}}
 # Gives each pod its name. Members must find each other before any of them is ready.
 apiVersion: v1
@@ -78,5 +79,6 @@ spec:
     statefulset.kubernetes.io/pod-name: {{ $pod }}
   ports:
   - {name: fabric, port: 7400, targetPort: fabric}
+{{- end }}
 {{- end }}
 {{- end }}

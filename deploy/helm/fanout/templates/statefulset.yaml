@@ -1,8 +1,10 @@
+{{- if include "fanout.hasSite" . -}}
 {{- $name := include "fanout.name" . -}}
 {{- $join := include "fanout.join" . | fromYaml -}}
 {{- $expose := include "fanout.expose" . | fromYaml -}}
 {{- $embedded := eq .Values.registry.type "embedded" -}}
 {{- $trust := include "fanout.trustSecret" . -}}
+{{- $reporter := include "fanout.reporter" . | fromYaml -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -99,6 +101,9 @@ spec:
         - {name: config, mountPath: /etc/fanout/config, readOnly: true}
         - {name: tls, mountPath: /etc/fanout/tls, readOnly: true}
         {{- end }}
+        {{- if $reporter.namespaces }}
+        - {name: reporter, mountPath: /etc/fanout-reporter, readOnly: true}
+        {{- end }}
         {{- if $trust }}
         - {name: trust, mountPath: /etc/fanout-trust, readOnly: true}
         {{- end }}
@@ -139,6 +144,11 @@ spec:
               {{- end }}
           {{- end }}
       {{- end }}
+      {{- if $reporter.namespaces }}
+      # The site must also start if this secret is missing.
+      - name: reporter
+        secret: {secretName: {{ quote $reporter.secret }}, defaultMode: 0440, optional: true}
+      {{- end }}
       {{- if $trust }}
       - name: trust
         secret:
@@ -169,3 +179,4 @@ spec:
       {{- end }}
       resources:
         requests: {storage: {{ $claim.size }}}
+{{- end }}
