@@ -60,6 +60,9 @@ func drawPlan(t *rapid.T) *catalogv1.Plan {
 		if rapid.IntRange(0, 3).Draw(t, "window?") == 0 {
 			w.Window = &catalogv1.Window{Allow: []string{"0 1 * * * / 4h"}}
 		}
+		w.AwaitHealthy = rapid.IntRange(0, 3).Draw(t, "await?") == 3
+		w.NeedsCanary = w.AwaitHealthy && w.OnOffline == "skip"
+		w.SoakNeedsContact = rapid.Bool().Draw(t, "soak needs contact")
 		left = left[n:]
 		plan.Waves = append(plan.Waves, w)
 	}
@@ -105,10 +108,13 @@ func drawObservation(t *rapid.T, r *catalogv1.Rollout) *catalogv1.Change {
 	}
 	states := rapid.SampledFrom([]string{"staged", "staged", "delivered", "delivered", "delivered", "pending",
 		"failed", "offline", "frozen"})
+	health := rapid.SampledFrom([]string{"healthy", "starting", "failing"})
 	for _, g := range everyone {
 		if rapid.IntRange(0, 2).Draw(t, "look") > 0 {
 			o.Groups = append(o.Groups, &catalogv1.ObservedGroup{
 				Group: g, State: states.Draw(t, "state"), Reason: "x",
+				Running: &catalogv1.Running{State: health.Draw(t, "health")},
+				Contact: catalogv1.Contact(rapid.Int32Range(0, 2).Draw(t, "contact")),
 				Sites: rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"s1", "s2"}), 0, 2, rapid.ID).Draw(t,
 					"sites")})
 		}
@@ -252,7 +258,9 @@ func finishAll(t *rapid.T, m *catalog.Machine, clock *int64, apply func(*catalog
 	silent := rapid.Bool().Draw(t, "silent")
 	for range 200 {
 		going := slices.DeleteFunc(m.Snapshot().Rollouts(), func(r *catalogv1.Rollout) bool {
-			return catalog.Ended(r) || silent && (r.Phase == "paused" || r.Phase == "awaiting-approval" || waitsForOther(m, r))
+			waitsForPerson := r.Phase == "paused" || r.Phase == "awaiting-approval" ||
+				slices.ContainsFunc(r.Groups, (*catalogv1.RolloutGroup).GetAwaited)
+			return catalog.Ended(r) || silent && (waitsForPerson || waitsForOther(m, r))
 		})
 		if len(going) == 0 {
 			return
