@@ -151,7 +151,8 @@ func TestDemoTellsItsStory_Long(t *testing.T) {
 	t.Log(d.said)
 	d.says(t, "9 of 9 registries serve 1.0.", "$ fanoutctl --context demo why demo/hello:1.2 shenzhen", "unreachable",
 		"8 of 9 registries serve 1.2. Shenzhen's registry still serves 1.1.", "9 of 9 registries serve 1.2.",
-		`9 of 9 registries serve 1.2 as "stable".`, `9 of 9 registries serve 1.1 as "stable".`)
+		"A loop plays Shenzhen's cluster", "wave canary: failed", "wave guangdong: skipped",
+		`Nobody had to act. 9 of 9 registries serve 1.2 as "stable".`)
 	for line := range strings.Lines(d.said) {
 		line = strings.TrimSuffix(line, "\n")
 		if pb.CellCount(line) > 80 && !strings.Contains(line, home) && !strings.Contains(line, binaries) || strings.Contains(line, "\x1b") {

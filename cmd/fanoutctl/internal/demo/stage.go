@@ -83,15 +83,33 @@ func (s *stage) chapter(title string) {
 
 // show prints a command, and runs it with its output. It returns how long the command took.
 func (s *stage) show(command string) time.Duration {
-	s.print("\n" + s.bold(fill("$ fanoutctl "+s.target+" "+command, " \\\n    ")) + "\n")
-	out, caps, began := s.Out, s.Screen, time.Now()
-	if !caps.Terminal {
-		out, caps = s, screen.Fixed(columns, 0, false)
-		caps.Terminal = false
-	}
+	out, caps := s.prompt(command)
+	began := time.Now()
 	s.run(out, caps, strings.Fields(command))
 	defer s.pause(3 * time.Second)
 	return time.Since(began)
+}
+
+// showFailure is show for a command that must fail. It prints the error, too.
+func (s *stage) showFailure(command string) {
+	out, caps := s.prompt(command)
+	err := s.Run(s.ctx, out, caps, strings.Fields(s.target+" "+command))
+	if err == nil {
+		s.fail(fmt.Errorf("fanoutctl %s has succeeded, but should have failed", command))
+	}
+	fmt.Fprintf(s, "Error: %v\n", err)
+	s.pause(3 * time.Second)
+}
+
+// prompt prints a command, and returns where its output goes.
+func (s *stage) prompt(command string) (io.Writer, screen.Caps) {
+	s.print("\n" + s.bold(fill("$ fanoutctl "+s.target+" "+command, " \\\n    ")) + "\n")
+	if s.Screen.Terminal {
+		return s.Out, s.Screen
+	}
+	caps := screen.Fixed(columns, 0, false)
+	caps.Terminal = false
+	return s, caps
 }
 
 // quietly runs a command without showing it.

@@ -14,10 +14,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/view"
 )
 
-const (
-	linkRate = "4 Mbit/s"
-	stable   = repository + ":stable"
-)
+const linkRate = "4 Mbit/s"
 
 const settings = `apiVersion: fanout/v1
 kind: Budget
@@ -28,9 +25,9 @@ apiVersion: fanout/v1
 kind: Plan
 metadata: {name: waves}
 spec:
-  defaults: {maxConcurrent: 100%, onOffline: wait}
+  defaults: {maxConcurrent: 100%, onOffline: wait, onFailure: rollback}
   waves:
-  - {name: canary, groups: [hq/guangdong/shenzhen], soak: 3s}
+  - {name: canary, groups: [hq/guangdong/shenzhen], await: healthy, soak: 3s}
   - {name: guangdong, groups: [hq/guangdong, hq/guangdong/foshan], soak: 3s}
   - {name: rest, groups: ['**']}
 `
@@ -48,7 +45,7 @@ func (s *stage) tour(ctx context.Context) error {
 		s.deliver()
 		s.update()
 		s.outage()
-		s.release()
+		s.releases()
 		s.quietly("budget", "delete", "slow")
 		s.chapter("Your turn")
 		s.say("The sites keep running, and their links have no limit now.")
@@ -150,17 +147,28 @@ func (s *stage) outage() {
 	s.say("Shenzhen caught up in %.1f s. %s", took.Seconds(), s.count(tag(2), 2))
 }
 
-func (s *stage) release() {
+func (s *stage) releases() {
 	s.quietly("promote", ref(1), "--as", "stable", "--yes", "--wait")
-	s.chapter("4. A release goes out in waves, and is rolled back")
-	s.say("The shops run the tag \"stable\", which is version %s. We move it to %s in three waves: Shenzhen, "+
-		"the rest of Guangdong, and all others.", tag(1), tag(2))
-	s.show("promote " + ref(2) + " --as stable --plan waves --yes --wait")
+	stop := s.playCluster(s.Sites[shenzhen])
+	defer stop()
+	promote := func(version int) string { return "promote " + ref(version) + " --as stable --plan waves --yes --wait" }
+
+	s.chapter("4. A release goes out in waves")
+	s.say("The shops run the tag \"stable\", which is version %s. We move it to %s in three waves. The first is "+
+		"Shenzhen, the canary, where it must run healthy.", tag(1), tag(2))
+	s.say("No container runs in this demo. A loop plays Shenzhen's cluster: it reads the tag there, and calls \"fanoutctl report\".")
+	s.quietly("promote", ref(2), "--as", "stable", "--plan", "waves", "--dry-run") // it fails until headquarters knows the cluster
+	s.show(promote(2))
 	s.synced()
-	s.say("%s But the new prices are wrong, so we roll back.", s.count("stable", 2))
-	s.show("rollout rollback " + stable + " --yes --wait")
-	s.synced()
-	s.say("%s", s.count("stable", 1))
+	s.say("%s", s.count("stable", 2))
+
+	s.chapter("5. A release that crashes stops at the canary")
+	s.say("The loop will report that version %s crashes. The plan says \"await: healthy\" and \"onFailure: rollback\".", tag(crashing))
+	s.push(crashing)
+	s.quietly("publish", ref(crashing), "--wait")
+	s.showFailure(promote(crashing))
+	s.until(func() bool { return s.digestAt(s.Sites[shenzhen], "stable") == s.digestAt(s.Sites[shenzhen], tag(2)) })
+	s.say("Nobody had to act. %s", s.count("stable", 2))
 }
 
 // invite prints the addresses, and commands to try. Scripts wait for its last line.

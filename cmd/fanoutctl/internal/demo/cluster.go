@@ -1,0 +1,42 @@
+package demo
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/fanout-io/fanout/internal/wait"
+)
+
+// crashing is the version that the played cluster reports as failing.
+const crashing = 3
+
+// playCluster stands in for the cluster of a site, until stop is called. It starts no container. It takes the image that
+// the site's registry has as "stable" for the running one, and reports it with the real command.
+func (s *stage) playCluster(site Site) (stop func()) {
+	atSite := *s
+	atSite.target = "--server " + site.Fabric
+	send := func(flags ...string) { atSite.quietly(append([]string{"report", "--cluster", "shops"}, flags...)...) }
+	report := func() {
+		digest := s.digestAt(site, "stable")
+		if digest == s.digestAt(site, tag(crashing)) {
+			send("--failing", repository+"@"+digest, "--reason", "it exits with code 1")
+		} else {
+			send("--healthy", repository+"@"+digest)
+		}
+	}
+	report()
+
+	ctx, cancel := context.WithCancel(s.ctx)
+	var loop sync.WaitGroup
+	loop.Go(func() {
+		for wait.Sleep(ctx, time.Second) {
+			report()
+		}
+	})
+	return func() {
+		cancel()
+		loop.Wait()
+		send("--retire")
+	}
+}
