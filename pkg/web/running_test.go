@@ -59,6 +59,8 @@ func whatRuns(t *testing.T, b *browser.Browser) {
 		for _, word := range c.words {
 			p.Wait(t, waitTimeout, word, fmt.Sprintf("document.body.innerText.split(%q).length === 2", word))
 		}
+		p.Wait(t, waitTimeout, "long reports are wrapped",
+			fmt.Sprintf("[...document.querySelectorAll('.state')].every((x) => x.getBoundingClientRect().right <= %d)", c.view.Width))
 		for _, wrong := range append(p.Audit(t), p.Wrong()...) {
 			t.Errorf("%s: %s", c.hash, wrong)
 		}
