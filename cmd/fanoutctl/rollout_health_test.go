@@ -1,9 +1,11 @@
 package main
 
 import (
+	"io"
 	"strings"
 	"testing"
 
+	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -41,5 +43,17 @@ func TestWait_Health(t *testing.T) {
 		if got.code != c.code || !strings.Contains(got.err, c.text) || warns == (c.state == "healthy") {
 			t.Errorf("%+v: got %+v", c, got)
 		}
+	}
+}
+
+func TestRolloutLog_SoakStopsTwice(t *testing.T) {
+	var log rolloutLog
+	defer log.pacer.Stop()
+	var lines []string
+	for _, stopped := range []bool{false, true, false, true} {
+		lines = log.changes(view.Rollout{Waves: []view.RolloutWave{{Name: "canary", Phase: "soaking", SoakStopped: stopped}}}, io.Discard)
+	}
+	if len(lines) != 1 || lines[0] != "wave canary: the soak is stopped" {
+		t.Errorf("the last lines are %q", lines)
 	}
 }

@@ -27,6 +27,7 @@ type rolloutLog struct {
 // changes returns the lines for a new state. It writes the number of completed groups to progress from time to time.
 func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []string) {
 	phases, total := map[string]int{}, 0
+	wasUndone := l.last != nil && l.last.Undone != nil // the end of a rollback says what still runs
 	doc.Waves = slices.Clone(doc.Waves)
 	for i, w := range doc.Waves {
 		doc.Waves[i].Groups, total = nil, total+len(w.Groups)
@@ -34,7 +35,7 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 			if !slices.Contains(doc.Awaited, g.Group) { // it may have succeeded before it fell silent
 				phases[g.Phase]++
 			}
-			if l.namesFailure(g) || l.namesWorkloads(w, g) {
+			if l.namesFailure(g) || !wasUndone && l.namesWorkloads(w, g) {
 				doc.Waves[i].Groups = append(doc.Waves[i].Groups, g)
 			}
 		}
@@ -57,6 +58,10 @@ func (l *rolloutLog) changes(doc view.Rollout, progress io.Writer) (lines []stri
 		}
 		if l.last.Phase == catalog.RolloutPaused && doc.Phase != l.last.Phase {
 			l.said.texts.Clear() // a person has acted, so the same phase is news again
+		}
+		isStopped := func(w view.RolloutWave) bool { return w.SoakStopped }
+		if slices.ContainsFunc(doc.Waves, isStopped) && !slices.ContainsFunc(l.last.Waves, isStopped) {
+			l.said.texts.Clear() // or the last line could say that the soak continues
 		}
 	}
 	stamped := doc.Changes(l.last)
