@@ -92,7 +92,7 @@ func missingSitesOf(r *adminv1.RolloutsResponse) (lack missingSites) {
 		for _, g := range rollout.GetGroups() {
 			frozen := catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE
 			switch {
-			case running.IsAwaited(rollout, g) && g.GetRunning().GetState() == running.Failing:
+			case running.AwaitsHealth(rollout, g) && g.GetRunning().GetState() == running.Failing:
 				lack.hasOtherFailure = true
 			case g.GetPhase() == catalog.GroupSucceeded:
 				lack.someGroupSucceeded = true

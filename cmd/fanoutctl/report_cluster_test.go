@@ -65,11 +65,11 @@ func TestReportCluster(t *testing.T) {
 		"":                             "names no image",
 		"--healthy web:1":              "without a digest",
 		"--failing web@sha256:12":      "64 hexadecimal digits",
-		"--failing=":                   "no name of an image",
+		"--failing=":                   "not a valid image name",
 		"--failing web:1 db:1":         "takes no arguments",
 		"--retire --starting web:1":    "but the report names images",
 		"--empty --ttl 2h":             "can't count for 2h",
-		"--empty --cluster shop/north": "no name for a cluster",
+		"--empty --cluster shop/north": "not a valid cluster name",
 	} {
 		if r := report(flags); r.code != exitUsage || !strings.Contains(r.err, want) || g.last.Load() != nil {
 			t.Errorf("%q: %+v, want %q", flags, r, want)

@@ -11,7 +11,7 @@ func TestReportKubernetes_Refuses(t *testing.T) {
 		"--kubernetes --cluster east":                           "Name them with --namespace",
 		"--kubernetes --namespace shop":                         "Set it with --cluster",
 		"--kubernetes --namespace shop --cluster east --retire": "Leave out --retire",
-		"--kubernetes --namespace shop,* --cluster east":        "no name of a namespace",
+		"--kubernetes --namespace shop,* --cluster east":        "not a valid namespace",
 		"--kubernetes --namespace shop --cluster east":          "must run in a pod",
 	} {
 		if r := runCtl(t, strings.Fields("report "+flags)...); r.code == 0 || !strings.Contains(r.err, want) {

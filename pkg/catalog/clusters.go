@@ -27,7 +27,7 @@ func (m *Machine) noteCluster(n *catalogv1.NoteCluster) *Refusal {
 	}
 	if len(clusters) > running.MaxClusters {
 		return refuse(ErrInvalid, "cluster %s is new, and this group already has %d: report under the name of one of them, "+
-			"or wait until one has been silent for seven days", name, running.MaxClusters)
+			"or retire one with 'fanoutctl report --cluster NAME --retire'", name, running.MaxClusters)
 	}
 	slices.SortFunc(clusters, func(a, b *catalogv1.Cluster) int { return strings.Compare(a.Name, b.Name) })
 	m.clusters = clusters

@@ -34,7 +34,7 @@ func (m *Machine) setReporterToken(set *catalogv1.SetReporterToken) *Refusal {
 	case i >= 0:
 		return refuse(ErrUnchanged, "the token is already stored")
 	case running.CheckCluster(t.GetName()) != nil:
-		return refuse(ErrInvalid, "%.80q is no name for a reporter: write up to 63 letters, digits, dots, hyphens and underscores",
+		return refuse(ErrInvalid, "%.80q is not a valid reporter name: write up to 63 letters, digits, dots, hyphens and underscores",
 			t.GetName())
 	case len(t.GetKey()) != reporterKeySize || len(t.GetAgentSeed()) != reporterKeySize:
 		return refuse(ErrInvalid, "the keys of a reporter's token must have %d bytes", reporterKeySize)

@@ -314,7 +314,7 @@ func (a *walk) failOverdue() bool {
 		switch {
 		case staging && a.isAway(g):
 			reason = fmt.Sprintf("could not be given the release within %v", limit)
-		case !staging && running.IsAwaited(a.r, g) && len(g.Receipts) > 0:
+		case !staging && running.AwaitsHealth(a.r, g) && len(g.Receipts) > 0:
 			reason = fmt.Sprintf("not healthy within %v", limit)
 		case staging:
 			reason = fmt.Sprintf("content not there within %v", limit)

@@ -84,7 +84,8 @@ func validateObservation(o *catalogv1.ObserveRollout) *Refusal {
 			return refuse(ErrInvalid, "group %s is observed as %s", quote(g.GetGroup()), quote(g.GetState()))
 		}
 		runs := g.GetRunning()
-		if err := validateText(g.Reason, runs.GetState(), runs.GetCluster(), runs.GetDigest(), runs.GetReason()); err != nil {
+		err := validateText(g.Reason, runs.GetState(), runs.GetCluster(), runs.GetDigest(), runs.GetReason(), runs.GetRepository())
+		if err != nil {
 			return err
 		}
 		if len(g.GetSites()) > maxReceipts {
@@ -127,7 +128,7 @@ func deadlineCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, obstacle ca
 	case GroupRollingBack:
 		return r.GetPhase() == RolloutRollingBack
 	case GroupRunning:
-		return open || isCurrent && running.IsAwaited(r, g)
+		return open || isCurrent && running.AwaitsHealth(r, g)
 	case GroupStaging:
 		return open && r.GetPhase() != RolloutPaused
 	}

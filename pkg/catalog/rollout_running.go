@@ -27,13 +27,13 @@ func (m *Machine) refuseAwait(p *catalogv1.Plan) *Refusal {
 func (a *walk) failsLate(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	isFailing := o.State == ObservedFailed && o.GetRunning().GetState() == running.Failing
 	isDone := g.Phase == GroupSucceeded || g.Phase == GroupOffline
-	return isFailing && isDone && running.IsAwaited(a.r, g) && !Ended(a.r) && !isBack(a.r)
+	return isFailing && isDone && running.AwaitsHealth(a.r, g) && !Ended(a.r) && !isBack(a.r)
 }
 
 // staysFailed reports whether a failed group does not count as succeeded although its tags have moved.
 func (a *walk) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	isSilent := o.Contact != catalogv1.Contact_CONTACT_UNSPECIFIED
-	return g.Phase == GroupFailed && (isSilent || running.IsAwaited(a.r, g))
+	return g.Phase == GroupFailed && (isSilent || running.AwaitsHealth(a.r, g))
 }
 
 // observeSucceeded handles a group of the open wave that has succeeded.
@@ -43,7 +43,7 @@ func (a *walk) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.Observed
 	switch {
 	case o.State == ObservedFailed:
 		a.failGroup(g, o.Reason)
-	case notHealthy && running.IsAwaited(a.r, g):
+	case notHealthy && running.AwaitsHealth(a.r, g):
 		a.setObserved(g, GroupRunning, o)
 	case lostInSoak && a.r.Plan.Waves[g.Wave].OnOffline == OnOfflineFail:
 		a.failGroup(g, "unreachable during the soak")

@@ -539,7 +539,7 @@ func groupOf(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) RolloutGroup {
 		Group: g.GetGroup(), Phase: g.GetPhase(), Reason: reason, Before: before,
 		Released: moment(g.GetReleased()), Since: moment(g.GetSince()), Attempts: g.GetAttempts(),
 		WaitedSeconds: seconds(g.GetWaited()), frozen: catalog.ObstacleOf(g) == catalogv1.Obstacle_OBSTACLE_FREEZE,
-		Running: workloadsOf(g.GetRunning(), repositoriesOf(r)),
+		Running: workloadsOf(g.GetRunning()),
 	}
 }
 

@@ -33,16 +33,6 @@ func (s *RolloutSummary) addStillRunning(r *catalogv1.Rollout) {
 	}
 }
 
-func repositoriesOf(r *catalogv1.Rollout) (names []string) {
-	for _, it := range r.GetItems() {
-		names = append(names, it.GetRepository())
-	}
-	for _, it := range r.GetUnchanged() {
-		names = append(names, it.GetRepository())
-	}
-	return names
-}
-
 // failsIn reports whether a wave awaits health, and the release fails in one of its groups. That can begin after the wave.
 func (w RolloutWave) failsIn(g RolloutGroup) bool {
 	return w.AwaitHealthy && g.Running.state() == running.Failing
@@ -61,7 +51,7 @@ func (w *workloads) common() string {
 	if w == nil {
 		return ""
 	}
-	return running.Describe(&catalogv1.Running{State: w.State, Reason: w.Reason})
+	return reasons.Running(&catalogv1.Running{State: w.State, Reason: w.Reason}).GetText()
 }
 
 // workloadsLabel says what the reports in a rollout are about.

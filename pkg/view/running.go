@@ -39,16 +39,16 @@ type groupWorkloads struct {
 	Sentences Sentences `json:"sentences,omitzero"`
 }
 
-func workloadsOf(r *catalogv1.Running, repositories []string) *workloads {
+func workloadsOf(r *catalogv1.Running) *workloads {
 	if r == nil {
 		return nil
 	}
 	w := &workloads{
 		State: r.GetState(), Cluster: r.GetCluster(), Digest: r.GetDigest(), Ready: r.GetReady(), Total: r.GetTotal(),
-		Reason: r.GetReason(), Summary: running.Describe(r),
+		Reason: r.GetReason(), Summary: reasons.Running(r).GetText(),
 	}
-	w.Sentences.Reason = sentenceOf(w.Reason, reasons.RunningReason(w.Reason, repositories))
-	w.Sentences.Summary = sentenceOf(w.Summary, reasons.Running(r, repositories))
+	w.Sentences.Reason = sentenceOf(w.Reason, reasons.RunningReason(w.Reason))
+	w.Sentences.Summary = sentenceOf(w.Summary, reasons.Running(r))
 	return w
 }
 
@@ -57,7 +57,7 @@ func groupWorkloadsOf(groups []*adminv1.GroupRunning) (docs []groupWorkloads) {
 		doc := groupWorkloads{Group: g.GetGroup(), Images: []workloads{}, Reason: g.GetError()}
 		doc.Sentences.Reason = sentenceOf(doc.Reason, reasons.NotAsked(doc.Reason))
 		for _, r := range g.GetRunning() {
-			w := workloadsOf(r, nil)
+			w := workloadsOf(r)
 			w.Version = g.GetVersions()[w.Digest]
 			doc.Images = append(doc.Images, *w)
 		}

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/reasons"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
@@ -40,7 +40,7 @@ func TestRollout_Workloads(t *testing.T) {
 	set := func(i int, state string, ready uint32) {
 		g := r.Groups[i]
 		g.Running = &catalogv1.Running{State: state, Cluster: fmt.Sprint("k", i), Ready: ready, Total: 3}
-		g.Reason = running.Describe(g.Running)
+		g.Reason = reasons.Running(g.Running).GetText()
 	}
 	for i := range 10 {
 		r.Groups = append(r.Groups, &catalogv1.RolloutGroup{Group: fmt.Sprint("hq/c", i), Phase: "running"})

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/testing/browser"
+	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/pkg/view"
 	"github.com/fanout-io/fanout/pkg/web"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -33,7 +33,7 @@ func deploying() *fabric {
 	r.Plan.Waves[1].AwaitHealthy = true
 	r.Groups[0].Running = &catalogv1.Running{State: "healthy", Ready: 3, Total: 3}
 	silent := &catalogv1.Running{State: "unknown", Cluster: "east", Reason: "its reporter is silent"}
-	r.Groups[1].Phase, r.Groups[1].Running, r.Groups[1].Reason = "running", silent, running.Describe(silent)
+	r.Groups[1].Phase, r.Groups[1].Running, r.Groups[1].Reason = "running", silent, reasons.Running(silent).GetText()
 	f.rollouts = append(f.rollouts, r)
 	return f
 }

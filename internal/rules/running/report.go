@@ -27,7 +27,7 @@ var clusterName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 // CheckCluster returns an error if a cluster can't have a name.
 func CheckCluster(name string) error {
 	if !clusterName.MatchString(name) {
-		return fmt.Errorf("%.80q is no name for a cluster: write up to 63 letters, digits, dots, hyphens and underscores", name)
+		return fmt.Errorf("%.80q is not a valid cluster name: write up to 63 letters, digits, dots, hyphens and underscores", name)
 	}
 	return nil
 }
@@ -60,7 +60,7 @@ func ReadImage(r Reported) (Image, error) {
 	im.Repository, im.Tag = splitName(name)
 	switch {
 	case im.Repository == "" || len(name) > maxName || strings.Contains(name, "@"):
-		return Image{}, fmt.Errorf("%.80q is no name of an image: write [HOST/]REPOSITORY[:TAG]", name)
+		return Image{}, fmt.Errorf("%.80q is not a valid image name: write [HOST/]REPOSITORY[:TAG]", name)
 	case im.State != Healthy && im.State != Starting && im.State != Failing:
 		return Image{}, fmt.Errorf("%q has the state %.20q: write healthy, starting or failing", name, im.State)
 	case im.Digest != "" && !digests.Valid(im.Digest):

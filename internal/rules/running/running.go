@@ -3,7 +3,6 @@ package running
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -27,6 +26,12 @@ const (
 	Unknown     = "unknown"
 )
 
+// These reasons explain the state Unknown of a cluster.
+const (
+	ReasonSilent = "its reporter is silent"
+	ReasonStale  = "it has not reported since the release"
+)
+
 // worstFirst orders the states. One that this version does not know comes before all of them.
 var worstFirst = []string{Failing, Unknown, NotDeployed, Starting, Healthy}
 
@@ -47,25 +52,4 @@ func Worst(a, b *catalogv1.Running) *catalogv1.Running {
 	sum.Ready += b.Ready
 	sum.Total += b.Total
 	return sum
-}
-
-// Describe returns a state in words, such as "failing in cluster east, 0 of 2 ready: CrashLoopBackOff".
-func Describe(r *catalogv1.Running) string {
-	text := r.GetState()
-	switch text {
-	case NotDeployed:
-		text = "not deployed"
-	case Unknown:
-		text = "health unknown"
-	}
-	if r.GetCluster() != "" && r.GetState() != Healthy {
-		text += " in cluster " + r.GetCluster()
-	}
-	if r.GetTotal() > 0 {
-		text += fmt.Sprintf(", %d of %d ready", r.GetReady(), r.GetTotal())
-	}
-	if r.GetReason() != "" {
-		text += ": " + r.GetReason()
-	}
-	return text
 }

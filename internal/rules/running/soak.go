@@ -13,13 +13,13 @@ const groupRunning = "running"
 // or the wave awaits health and a group is not healthy now.
 func SoakIsStopped(r *catalogv1.Rollout) bool {
 	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
-		notHealthy := IsAwaited(r, g) && g.GetPhase() == groupRunning
+		notHealthy := AwaitsHealth(r, g) && g.GetPhase() == groupRunning
 		return g.GetWave() == r.GetWave() && (g.GetAwaited() || notHealthy)
 	})
 }
 
-// IsAwaited reports whether the wave of a group awaits its health.
-func IsAwaited(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
+// AwaitsHealth reports whether the wave of a group awaits its health.
+func AwaitsHealth(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) bool {
 	waves := r.GetPlan().GetWaves()
 	return int(g.GetWave()) < len(waves) && waves[g.GetWave()].GetAwaitHealthy()
 }

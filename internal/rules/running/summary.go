@@ -4,7 +4,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/fanout-io/fanout/internal/names/digests"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -63,23 +62,18 @@ func (c Cluster) state(s Subject) *catalogv1.Running {
 	if s.RolledBack || len(found) == 0 {
 		return found[s.Digest]
 	}
-	waits := func(state, reason string) *catalogv1.Running {
-		return &catalogv1.Running{State: state, Cluster: c.Name, Digest: s.Digest, Reason: reason}
-	}
 	worst := sorted(found)[0]
+	waits := &catalogv1.Running{State: Unknown, Cluster: c.Name, Digest: s.Digest, Reason: worst.Reason}
 	switch {
 	case worst.State == Unknown:
-		return waits(Unknown, worst.Reason)
 	case c.Shown(s.Repository, s.Tag) != s.Digest:
-		return waits(Unknown, "it has not reported since the release")
+		waits.Reason = ReasonStale
 	case found[s.Digest] != nil:
 		return found[s.Digest]
-	case worst.State == Failing:
-		return waits(NotDeployed, "another image of "+s.Repository+" fails there: "+worst.Reason)
-	case worst.Digest == "":
-		return waits(NotDeployed, "another image of "+s.Repository+" starts there")
+	default:
+		waits.State, waits.Repository = NotDeployed, s.Repository
 	}
-	return waits(NotDeployed, "it still runs "+s.Repository+"@"+digests.Short(worst.Digest))
+	return waits
 }
 
 // maxDetails bounds the result of Details.

@@ -1,7 +1,6 @@
 package reasons
 
 import (
-	"strings"
 	"time"
 
 	"github.com/fanout-io/fanout/internal/rules/running"
@@ -43,8 +42,8 @@ func silences() []*sentence.Sentence {
 	}
 }
 
-// Running is running.Describe as a sentence. repositories are those that its reason may name.
-func Running(r *catalogv1.Running, repositories []string) *sentence.Sentence {
+// Running describes a state, such as "failing in cluster east, 0 of 2 ready: CrashLoopBackOff".
+func Running(r *catalogv1.Running) *sentence.Sentence {
 	s := sentence.State(r.GetState())
 	switch r.GetState() {
 	case running.NotDeployed:
@@ -55,17 +54,20 @@ func Running(r *catalogv1.Running, repositories []string) *sentence.Sentence {
 	if r.GetCluster() != "" && r.GetState() != running.Healthy {
 		s = sentence.New("running-in", "%s in cluster %s", s, r.GetCluster())
 	}
+	if r.GetRepository() != "" {
+		s = sentence.New("running-other", "%s, which runs another image of %s", s, r.GetRepository())
+	}
 	if r.GetTotal() > 0 {
 		s = sentence.New("running-ready", "%s, %s of %s ready", s, r.GetReady(), r.GetTotal())
 	}
 	if r.GetReason() != "" {
-		s = sentence.Colon(s, RunningReason(r.GetReason(), repositories))
+		s = sentence.Colon(s, RunningReason(r.GetReason()))
 	}
 	return s
 }
 
 // RunningReason returns the sentence of a reason that fanout has written. The words of a cluster stay as they are.
-func RunningReason(text string, repositories []string) *sentence.Sentence {
+func RunningReason(text string) *sentence.Sentence {
 	possible := []*sentence.Sentence{
 		sentence.New("running-silent", "its reporter is silent"),
 		sentence.New("running-stale", "it has not reported since the release"),
@@ -74,16 +76,6 @@ func RunningReason(text string, repositories []string) *sentence.Sentence {
 		sentence.New("running-no-digest", "no cluster reports a digest that this release changes"),
 		sentence.New("running-too-many", "newer rollouts ask the group about too many images"),
 		GroupUnreachable(),
-	}
-	_, digest, _ := strings.Cut(text, "@")
-	_, detail, _ := strings.Cut(text, ": ")
-	for _, repository := range repositories {
-		if strings.Contains(text, repository) {
-			possible = append(possible,
-				sentence.New("running-other", "it still runs %s", repository+"@"+digest),
-				sentence.New("running-other-starts", "another image of %s starts there", repository),
-				sentence.New("running-other-fails", "another image of %s fails there: %s", repository, detail))
-		}
 	}
 	return sentence.Of(text, append(possible, sentence.Value(text))...)
 }

@@ -5,31 +5,26 @@ import (
 
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/sentence"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
-// TestRunning: each sentence has the English that the rules write, or it would lose its translation.
 func TestRunning(t *testing.T) {
-	subject := running.Subject{Repository: "prod/web", Tag: "live", Digest: "new", Digests: []string{"new"}}
-	for _, c := range []struct {
-		digest, state, shown string
-		hasOwnReason         bool
-	}{
-		{"new", running.Healthy, "new", false},
-		{"new", running.Failing, "new", false},
-		{"new", running.Healthy, "old", true},
-		{"old", running.Healthy, "new", true},
-		{"old", running.Failing, "new", true},
-		{"", running.Starting, "new", true},
+	for want, r := range map[string]*catalogv1.Running{
+		"healthy, 2 of 2 ready":                                         {State: running.Healthy, Cluster: "east", Ready: 2, Total: 2},
+		"failing in cluster east: exit 1":                               {State: running.Failing, Cluster: "east", Reason: "exit 1"},
+		"not deployed in cluster east, which runs another image of web": {State: running.NotDeployed, Cluster: "east", Repository: "web"},
 	} {
-		image := running.Image{Repository: "prod/web", Digest: c.digest, State: c.state, Total: 2, Reason: "web: exit 1"}
-		shown := func(_, tag string) string { return map[string]string{"live": c.shown}[tag] }
-		r := running.Summarize([]running.Cluster{{Name: "east", Images: []running.Image{image}, Shown: shown}}, subject)
-		repositories := []string{"prod/api", "prod/web"}
-		if got := Running(r, repositories).GetText(); got != running.Describe(r) {
-			t.Errorf("got %q, want %q", got, running.Describe(r))
+		if got := Running(r).GetText(); got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
-		if s := RunningReason(r.GetReason(), repositories); sentence.Translatable(s) != c.hasOwnReason {
-			t.Errorf("%q has the sentence %v", r.GetReason(), s)
+	}
+}
+
+// TestRunningReason: each sentence has the English that the rules write, or it would lose its translation.
+func TestRunningReason(t *testing.T) {
+	for text, isOwn := range map[string]bool{running.ReasonSilent: true, running.ReasonStale: true, "exit 1": false} {
+		if s := RunningReason(text); sentence.Translatable(s) != isOwn {
+			t.Errorf("%q has the sentence %v", text, s)
 		}
 	}
 }

@@ -42,7 +42,7 @@ var namespaceName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 func InPod(namespaces []string, getenv func(string) string) (*Cluster, error) {
 	for _, name := range namespaces {
 		if !namespaceName.MatchString(name) {
-			return nil, fmt.Errorf("%.80q is no name of a namespace: write up to 63 small letters, digits and hyphens", name)
+			return nil, fmt.Errorf("%.80q is not a valid namespace: write up to 63 lowercase letters, digits and hyphens", name)
 		}
 	}
 	host, port := getenv("KUBERNETES_SERVICE_HOST"), getenv("KUBERNETES_SERVICE_PORT")

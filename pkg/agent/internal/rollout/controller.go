@@ -192,7 +192,7 @@ func isActive(snap *catalog.Snapshot, r *catalogv1.Rollout, now time.Time) bool 
 		return false
 	}
 	return slices.ContainsFunc(r.GetGroups(), func(g *catalogv1.RolloutGroup) bool {
-		return unfinished(r, g) || mayStillRun(r, g, now)
+		return unfinished(r, g) || isAskedAfterRollback(r, g, now)
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -123,7 +124,7 @@ func healthOf(r *catalogv1.Rollout, reason string) string {
 	worst := slices.MinFunc(concerned, func(a, b *catalogv1.RolloutGroup) int {
 		return running.Compare(a.GetRunning(), b.GetRunning())
 	})
-	lead, others, words := "Workloads in ", "Not healthy either: ", running.Describe(worst.GetRunning())
+	lead, others, words := "Workloads in ", "Not healthy either: ", reasons.Running(worst.GetRunning()).GetText()
 	switch {
 	case strings.Contains(reason, words):
 		return ""

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/rules/running"
+	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
@@ -23,8 +24,8 @@ var (
 	errUnreachable = errors.New("the group is unreachable")
 )
 
-// mayStillRun reports whether a release that was rolled back may run in a group.
-func mayStillRun(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now time.Time) bool {
+// isAskedAfterRollback reports whether a release that was rolled back runs in a group, or may yet start there.
+func isAskedAfterRollback(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, now time.Time) bool {
 	if r.GetUndone() == nil || g.GetAttempts() == 0 {
 		return false
 	}
@@ -37,11 +38,11 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 		return
 	}
 	rolledBack := r.GetUndone() != nil
-	awaited := running.IsAwaited(r, g) && !rolledBack
+	awaited := running.AwaitsHealth(r, g) && !rolledBack
 	if !awaited && !rolledBack && r.GetPlan().GetWaves()[g.GetWave()].GetSoakNeedsContact() {
 		seen.Contact = o.contact(g.GetGroup())
 	}
-	isFinal := catalog.Ended(r) && !unfinished(r, g) && !mayStillRun(r, g, o.believed)
+	isFinal := catalog.Ended(r) && !unfinished(r, g) && !isAskedAfterRollback(r, g, o.believed)
 	if isFinal {
 		seen.Running = g.GetRunning()
 		return
@@ -80,7 +81,7 @@ func (c *Controller) askRunning(
 	}
 	q := question{subjects, longWait}
 	advances := slices.Contains([]string{catalog.RolloutStaging, catalog.RolloutRunning, catalog.RolloutSoaking}, r.GetPhase())
-	if advances && running.IsAwaited(r, g) && g.GetWave() == r.GetWave() {
+	if advances && running.AwaitsHealth(r, g) && g.GetWave() == r.GetWave() {
 		q.wait = shortWait
 	}
 	return c.running.get(g.GetGroup(), q)
@@ -107,7 +108,7 @@ func awaitedState(stored, state *catalogv1.Running, silent []string, err error) 
 	case state != nil:
 		return state
 	case len(silent) > 0:
-		return &catalogv1.Running{State: running.Unknown, Cluster: silent[0], Reason: "its reporter is silent"}
+		return &catalogv1.Running{State: running.Unknown, Cluster: silent[0], Reason: running.ReasonSilent}
 	}
 	return &catalogv1.Running{State: running.NotDeployed, Reason: "no cluster reports a digest that this release changes"}
 }
@@ -123,7 +124,8 @@ func printable(r *catalogv1.Running) *catalogv1.Running {
 	}
 	short := running.ShortText
 	return &catalogv1.Running{
-		State: short(r.State), Cluster: short(r.Cluster), Digest: short(r.Digest), Ready: r.Ready, Total: r.Total, Reason: short(r.Reason),
+		State: short(r.State), Cluster: short(r.Cluster), Digest: short(r.Digest), Ready: r.Ready, Total: r.Total,
+		Reason: short(r.Reason), Repository: short(r.Repository),
 	}
 }
 
@@ -134,7 +136,7 @@ func judgeByHealth(g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup, ask
 	if !moved || health == running.Healthy || seen.GetState() == catalog.ObservedFailed {
 		return
 	}
-	seen.Reason, seen.Obstacle = running.Describe(seen.GetRunning()), catalogv1.Obstacle_OBSTACLE_NONE
+	seen.Reason, seen.Obstacle = reasons.Running(seen.GetRunning()).GetText(), catalogv1.Obstacle_OBSTACLE_NONE
 	switch {
 	case errors.Is(askErr, errUnreachable):
 		seen.State, seen.Reason = catalog.ObservedOffline, "unreachable since it got the release"

@@ -161,7 +161,7 @@ func (w *runningWatch) askOnce(
 ) (*adminv1.RunningAnswer, error) {
 	req := &adminv1.RunningRequest{Group: group}
 	if last != nil {
-		req.Known, req.Wait = last.GetSum(), durationpb.New(q.wait)
+		req.Known, req.Wait = last.GetChecksum(), durationpb.New(q.wait)
 	}
 	for _, s := range q.subjects {
 		req.Subjects = append(req.Subjects,

@@ -12063,7 +12063,7 @@ func (x *CreateTokenResponse) GetWarnings() []string {
 	return nil
 }
 
-// TokensRequest is empty.
+// TokensRequest selects the tokens to list.
 type TokensRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// group asks only for the reporters of this group. Empty: those of this agent's group, and at headquarters also the

@@ -33,7 +33,7 @@ type ReportClusterRequest struct {
 	// ttl is how long the states count, up to an hour. Absent: three minutes.
 	Ttl *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// retire says that the cluster will report no more, so the group forgets it. Then images must be empty.
-	Retire        bool `protobuf:"varint,240,opt,name=retire,proto3" json:"retire,omitempty"`
+	Retire        bool `protobuf:"varint,4,opt,name=retire,proto3" json:"retire,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -194,7 +194,7 @@ type ReportClusterResponse struct {
 	// group is the group for which the report counts.
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// dropped are the repositories that the cluster's last report had, and this one lacks.
-	Dropped       []string `protobuf:"bytes,240,rep,name=dropped,proto3" json:"dropped,omitempty"`
+	Dropped       []string `protobuf:"bytes,2,rep,name=dropped,proto3" json:"dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -252,7 +252,7 @@ type RunningRequest struct {
 	Subjects []*RunningSubject `protobuf:"bytes,2,rep,name=subjects,proto3" json:"subjects,omitempty"`
 	// nonce is random and has at most 64 bytes. It is signed with the answer.
 	Nonce []byte `protobuf:"bytes,3,opt,name=nonce,proto3" json:"nonce,omitempty"`
-	// known is the sum of an earlier answer. The group answers when its sum differs from that, or after wait.
+	// known is the checksum of an earlier answer. The group answers when its own differs from that, or after wait.
 	Known uint64 `protobuf:"fixed64,4,opt,name=known,proto3" json:"known,omitempty"`
 	// wait is at most an hour.
 	Wait *durationpb.Duration `protobuf:"bytes,5,opt,name=wait,proto3" json:"wait,omitempty"`
@@ -476,8 +476,8 @@ type RunningAnswer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// results are in the order of the subjects.
 	Results []*RunningResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	// sum changes when a state changes.
-	Sum uint64 `protobuf:"fixed64,2,opt,name=sum,proto3" json:"sum,omitempty"`
+	// checksum changes when a state changes.
+	Checksum uint64 `protobuf:"fixed64,2,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	// silent are the clusters whose reports have expired.
 	Silent        []string `protobuf:"bytes,3,rep,name=silent,proto3" json:"silent,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -521,9 +521,9 @@ func (x *RunningAnswer) GetResults() []*RunningResult {
 	return nil
 }
 
-func (x *RunningAnswer) GetSum() uint64 {
+func (x *RunningAnswer) GetChecksum() uint64 {
 	if x != nil {
-		return x.Sum
+		return x.Checksum
 	}
 	return 0
 }
@@ -603,22 +603,22 @@ var File_fanout_admin_v1_running_proto protoreflect.FileDescriptor
 
 const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\n" +
-	"\x1dfanout/admin/v1/running.proto\x12\x0ffanout.admin.v1\x1a\x1ffanout/catalog/v1/cluster.proto\x1a\x1egoogle/protobuf/duration.proto\"\xae\x01\n" +
+	"\x1dfanout/admin/v1/running.proto\x12\x0ffanout.admin.v1\x1a\x1ffanout/catalog/v1/cluster.proto\x1a\x1egoogle/protobuf/duration.proto\"\xad\x01\n" +
 	"\x14ReportClusterRequest\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x126\n" +
 	"\x06images\x18\x02 \x03(\v2\x1e.fanout.admin.v1.ReportedImageR\x06images\x12+\n" +
-	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x17\n" +
-	"\x06retire\x18\xf0\x01 \x01(\bR\x06retire\"\x95\x01\n" +
+	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x16\n" +
+	"\x06retire\x18\x04 \x01(\bR\x06retire\"\x95\x01\n" +
 	"\rReportedImage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x14\n" +
 	"\x05state\x18\x03 \x01(\tR\x05state\x12\x14\n" +
 	"\x05ready\x18\x04 \x01(\rR\x05ready\x12\x14\n" +
 	"\x05total\x18\x05 \x01(\rR\x05total\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"H\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"G\n" +
 	"\x15ReportClusterResponse\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\tR\x05group\x12\x19\n" +
-	"\adropped\x18\xf0\x01 \x03(\tR\adropped\"\xd8\x01\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x18\n" +
+	"\adropped\x18\x02 \x03(\tR\adropped\"\xd8\x01\n" +
 	"\x0eRunningRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12;\n" +
 	"\bsubjects\x18\x02 \x03(\v2\x1f.fanout.admin.v1.RunningSubjectR\bsubjects\x12\x14\n" +
@@ -637,10 +637,10 @@ const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\x0fRunningResponse\x12\x16\n" +
 	"\x06answer\x18\x01 \x01(\fR\x06answer\x12\x1c\n" +
 	"\tsignature\x18\x02 \x01(\fR\tsignature\x12\"\n" +
-	"\fcertificates\x18\x03 \x03(\fR\fcertificates\"s\n" +
+	"\fcertificates\x18\x03 \x03(\fR\fcertificates\"}\n" +
 	"\rRunningAnswer\x128\n" +
-	"\aresults\x18\x01 \x03(\v2\x1e.fanout.admin.v1.RunningResultR\aresults\x12\x10\n" +
-	"\x03sum\x18\x02 \x01(\x06R\x03sum\x12\x16\n" +
+	"\aresults\x18\x01 \x03(\v2\x1e.fanout.admin.v1.RunningResultR\aresults\x12\x1a\n" +
+	"\bchecksum\x18\x02 \x01(\x06R\bchecksum\x12\x16\n" +
 	"\x06silent\x18\x03 \x03(\tR\x06silent\"\xb6\x01\n" +
 	"\rRunningResult\x129\n" +
 	"\asubject\x18\x01 \x01(\v2\x1f.fanout.admin.v1.RunningSubjectR\asubject\x124\n" +

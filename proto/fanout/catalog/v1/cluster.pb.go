@@ -211,7 +211,10 @@ type Running struct {
 	// total is the number that should be ready. 0: the cluster does not count them.
 	Total uint32 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
 	// reason explains a state other than healthy.
-	Reason        string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	// repository is set if the cluster runs another image of it instead. The state is then not-deployed, and reason is that of
+	// the other image.
+	Repository    string `protobuf:"bytes,7,opt,name=repository,proto3" json:"repository,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -284,6 +287,13 @@ func (x *Running) GetTotal() uint32 {
 func (x *Running) GetReason() string {
 	if x != nil {
 		return x.Reason
+	}
+	return ""
+}
+
+func (x *Running) GetRepository() string {
+	if x != nil {
+		return x.Repository
 	}
 	return ""
 }
@@ -442,14 +452,17 @@ const file_fanout_catalog_v1_cluster_proto_rawDesc = "" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\"[\n" +
 	"\vNoteCluster\x124\n" +
 	"\acluster\x18\x01 \x01(\v2\x1a.fanout.catalog.v1.ClusterR\acluster\x12\x16\n" +
-	"\x06forget\x18\x02 \x01(\bR\x06forget\"\x95\x01\n" +
+	"\x06forget\x18\x02 \x01(\bR\x06forget\"\xb5\x01\n" +
 	"\aRunning\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\tR\x06digest\x12\x14\n" +
 	"\x05ready\x18\x04 \x01(\rR\x05ready\x12\x14\n" +
 	"\x05total\x18\x05 \x01(\rR\x05total\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xae\x01\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x1e\n" +
+	"\n" +
+	"repository\x18\a \x01(\tR\n" +
+	"repository\"\xae\x01\n" +
 	"\rReporterToken\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1d\n" +

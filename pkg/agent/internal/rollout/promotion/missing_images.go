@@ -46,7 +46,7 @@ func (o *outcome) missingImages(ctx context.Context, artifact catalog.Ref, image
 		var lacking []string
 		for _, g := range o.groups {
 			serves := func(h holder) bool { return h.isAt(g.GetGroup()) && o.wants(g.GetGroup(), h) }
-			if o.subscribes(g.GetGroup(), artifact) && !slices.ContainsFunc(holders, serves) {
+			if o.pl.subscribes(g.GetGroup(), artifact) && !slices.ContainsFunc(holders, serves) {
 				lacking = append(lacking, g.GetGroup())
 			}
 		}
@@ -80,13 +80,15 @@ func (o *outcome) ownImages(images []manifests.Image) (own []manifests.Image) {
 			repository = find(name)
 		}
 		if repository != "" && !slices.Contains(publicHosts, name.Host) {
-			known[im.Name], ownHosts[name.Host] = repository, name.Host != ""
+			known[im.Name] = repository
+			ownHosts[name.Host] = name.Host != ""
 		}
 	}
 	for _, im := range images {
 		name := pasted.Parse(im.Name)
 		isPublished := desired.Publishable(o.snap.Settings().GetPublish(), catalog.Ref{Repository: name.Repository})
-		if known[im.Name] == "" && !(ownHosts[name.Host] && isPublished) {
+		isOwn := known[im.Name] != "" || ownHosts[name.Host] && isPublished
+		if !isOwn {
 			continue
 		}
 		im.Name, im.Tag = cmp.Or(known[im.Name], name.Repository), cmp.Or(im.Tag, "latest")
@@ -165,13 +167,9 @@ func (o *outcome) hasPlatform(ctx context.Context, repository string, target *ca
 	return false
 }
 
-func (o *outcome) subscribes(group string, ref catalog.Ref) bool {
-	return o.pl.Overview.InScope(group, ref.Repository) && o.pl.Desired.SelectedAt(group, ref)
-}
-
 // wants reports whether the subscription of a group includes a tag.
 func (o *outcome) wants(group string, h holder) bool {
-	return o.subscribes(group, h.ref) && (h.record == nil || o.pl.Desired.KeptAt(group, h.ref))
+	return o.pl.subscribes(group, h.ref) && (h.record == nil || o.pl.Desired.KeptAt(group, h.ref))
 }
 
 // fix says how a group gets an image that it lacks.

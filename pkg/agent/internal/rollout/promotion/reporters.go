@@ -57,11 +57,11 @@ func (pl *Planner) withoutReporter(groups []string) []string {
 
 func (pl *Planner) getsAny(group string, items []*catalogv1.RolloutItem) bool {
 	return slices.ContainsFunc(items, func(it *catalogv1.RolloutItem) bool {
-		return pl.gets(group, catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
+		return pl.subscribes(group, refOfItem(it))
 	})
 }
 
-// gets reports whether a group subscribes to a ref.
-func (pl *Planner) gets(group string, ref catalog.Ref) bool {
+// subscribes reports whether a group subscribes to a ref.
+func (pl *Planner) subscribes(group string, ref catalog.Ref) bool {
 	return pl.Overview.InScope(group, ref.Repository) && pl.Desired.SelectedAt(group, ref)
 }

@@ -40,7 +40,7 @@ func (pl *Planner) Preview(ctx context.Context, resp *adminv1.StartRolloutRespon
 	resp.Warnings = append(resp.Warnings, ofArtifacts...)
 	resp.Warnings = append(resp.Warnings, backwards(resp.GetVersions())...)
 	resp.Warnings = append(resp.Warnings, aheadOfWave(pl.Node.Catalog(), resp.GetRollout(), pl.Config.Group)...)
-	previewCanaries(resp, pl.Node.Catalog().Level(), pl.gets)
+	previewCanaries(resp, pl.Node.Catalog().Level(), pl.subscribes)
 	if pl.changesNothing(resp.GetRollout()) {
 		resp.Warnings = append(resp.Warnings, "this changes no registry: all its sites are in shadow mode")
 	}

@@ -102,8 +102,9 @@ func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) 
 	end := time.Now().Add(min(req.GetWait().AsDuration(), maxWait))
 	for {
 		v := r.view()
-		answer, left := r.answer(v, req), time.Until(end)
-		if answer.GetSum() != req.GetKnown() || left <= 0 {
+		answer := r.answer(v, req)
+		left := time.Until(end)
+		if answer.GetChecksum() != req.GetKnown() || left <= 0 {
 			return answer, nil
 		}
 		select {
@@ -116,10 +117,11 @@ func (r *Reports) awaitChange(ctx context.Context, req *adminv1.RunningRequest) 
 }
 
 func (r *Reports) answer(v view, req *adminv1.RunningRequest) *adminv1.RunningAnswer {
-	answer, sum := &adminv1.RunningAnswer{Silent: v.silent}, fnv.New64a()
+	answer := &adminv1.RunningAnswer{Silent: v.silent}
+	sum := fnv.New64a()
 	for _, asked := range req.GetSubjects() {
-		result, s := &adminv1.RunningResult{Subject: asked}, r.subject(asked)
-		result.Running = running.Summarize(v.clusters, s)
+		s := r.subject(asked)
+		result := &adminv1.RunningResult{Subject: asked, Running: running.Summarize(v.clusters, s)}
 		if req.GetDetails() {
 			result.Details = running.Details(v.clusters, s)
 		}
@@ -130,7 +132,7 @@ func (r *Reports) answer(v view, req *adminv1.RunningRequest) *adminv1.RunningAn
 			fmt.Fprintln(sum, result.Running.GetState())
 		}
 	}
-	answer.Sum = sum.Sum64()
+	answer.Checksum = sum.Sum64()
 	return answer
 }
 

@@ -53,8 +53,7 @@ func (r *Reports) ForgetSilent(ctx context.Context) (failed error) {
 		}
 		r.overdue[key] = since
 		if time.Since(since) >= lastChance {
-			forget := &catalogv1.NoteCluster{Cluster: &catalogv1.Cluster{Name: c.GetName()}, Forget: true}
-			failed = errors.Join(failed, r.note(ctx, "retention", forget))
+			failed = errors.Join(failed, r.forget(ctx, "retention", c.GetName()))
 		}
 	}
 	return failed

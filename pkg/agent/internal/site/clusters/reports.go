@@ -81,11 +81,16 @@ func (r *Reports) Take(ctx context.Context, req *adminv1.ReportClusterRequest, a
 	}
 	r.dropExpired(taken.term)
 	r.last[req.GetCluster()] = taken
+	r.wakeWaiters()
+	return nil
+}
+
+// wakeWaiters lets the open questions look at the reports again. r.mu must be held.
+func (r *Reports) wakeWaiters() {
 	if r.changed != nil {
 		close(r.changed)
 		r.changed = nil
 	}
-	return nil
 }
 
 func readReport(req *adminv1.ReportClusterRequest) (images []running.Image, ttl time.Duration, err error) {
@@ -185,7 +190,7 @@ func (r *Reports) view() view {
 func unknownImages(c *catalogv1.Cluster) (images []running.Image) {
 	for _, im := range c.GetImages() {
 		images = append(images, running.Image{
-			Repository: im.GetRepository(), Digest: im.GetDigest(), State: running.Unknown, Reason: "its reporter is silent",
+			Repository: im.GetRepository(), Digest: im.GetDigest(), State: running.Unknown, Reason: running.ReasonSilent,
 		})
 	}
 	return images

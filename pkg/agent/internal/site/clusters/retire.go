@@ -13,6 +13,10 @@ import (
 
 // Retire forgets a cluster, so that no wave waits for it. Its next report would bring it back.
 func (r *Reports) Retire(ctx context.Context, name, actor string) error {
+	if err := r.storing.Lock(ctx); err != nil {
+		return err
+	}
+	defer r.storing.Unlock()
 	var known []string
 	for _, c := range r.Node.Catalog().Clusters() {
 		known = append(known, c.GetName())
@@ -23,18 +27,19 @@ func (r *Reports) Retire(ctx context.Context, name, actor string) error {
 	if !slices.Contains(known, name) {
 		return status.Errorf(codes.NotFound, "group %s has no cluster %.80q, only %s", r.Config.Group, name, strings.Join(known, ", "))
 	}
-	note := &catalogv1.NoteCluster{Cluster: &catalogv1.Cluster{Name: name}, Forget: true}
-	if err := r.Node.Change(ctx, actor, &catalogv1.Change{Kind: &catalogv1.Change_NoteCluster{NoteCluster: note}}); err != nil {
+	return r.forget(ctx, actor, name)
+}
+
+// forget removes a cluster and its last report. r.storing must be held.
+func (r *Reports) forget(ctx context.Context, actor, name string) error {
+	if err := r.note(ctx, actor, &catalogv1.NoteCluster{Cluster: &catalogv1.Cluster{Name: name}, Forget: true}); err != nil {
 		return err
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.last, name)
-	if r.changed != nil {
-		close(r.changed)
-		r.changed = nil
-	}
+	r.wakeWaiters()
 	return nil
 }
 
