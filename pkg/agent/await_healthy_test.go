@@ -111,6 +111,9 @@ func TestAwait_Bad(t *testing.T) {
 					t.Errorf("the rollback took %v", took)
 				}
 				c.sz.waitServes(liveRef, c.old)
+				cluster.runs(c.old, "healthy")
+				p.waitRunning("hq/sz", "")
+				must(t, checkContains(p.document().Reason, "CrashLoopBackOff"))
 			})
 		})
 	}
@@ -209,6 +212,60 @@ func testAwaitOnlyManifests(t *testing.T) {
 	p.waitPhase("succeeded", 1)
 }
 
+// TestAwait_Hotfix: a fix of one image does not take along another that the canary already has, and that still fails.
+func TestAwait_Hotfix(t *testing.T) { inWorld(t, testAwaitHotfix) }
+
+func testAwaitHotfix(t *testing.T) {
+	c := startTwoCities(t)
+	c.hq.promote("prod/web:2", "live", canaryWave).waitEnded("succeeded")
+	api := &adminv1.ReportedImage{Name: "prod/api", Digest: c.hq.push("prod/api:3", image(1<<10, 3)), State: "healthy"}
+	cluster := c.sz.playCluster("east", c.old)
+	cluster.runs(c.release, "failing", api)
+	time.Sleep(time.Minute)
+	got, err := c.hq.admin.StartRollout(t.Context(),
+		&adminv1.StartRolloutRequest{Refs: []string{"prod/web:2", "prod/api:3"}, As: "live", Plan: awaitingPlan("[hq/sz]")})
+	must(t, err)
+	p := startedRollout{c.hq, got.GetRollout().GetId()}
+	p.waitGroupPhase("hq/sz", "running", "CrashLoopBackOff")
+	cluster.runs(c.release, "healthy", api)
+	p.waitPhase("succeeded", 1)
+}
+
+// TestAwait_SilentCluster: a healthy cluster does not speak for a silent one, and the preview says so.
+func TestAwait_SilentCluster(t *testing.T) { inWorld(t, testAwaitSilentCluster) }
+
+func testAwaitSilentCluster(t *testing.T) {
+	c := startTwoCities(t)
+	c.sz.playCluster("east", c.release)
+	_, err := c.sz.admin.ReportCluster(t.Context(), &adminv1.ReportClusterRequest{Cluster: "west", Ttl: durationpb.New(time.Second)})
+	must(t, err)
+	time.Sleep(time.Minute)
+	got, err := c.hq.admin.StartRollout(t.Context(),
+		&adminv1.StartRolloutRequest{Refs: []string{"prod/web:2"}, As: "live", Plan: awaitingPlan("[hq/sz]")})
+	must(t, err)
+	must(t, checkContains(fmt.Sprint(got.GetWarnings()), "silent: west in hq/sz;"))
+	p := startedRollout{c.hq, got.GetRollout().GetId()}
+	p.waitGroupPhase("hq/sz", "running", "west: its reporter is silent")
+	_, err = c.sz.admin.ReportCluster(t.Context(), &adminv1.ReportClusterRequest{Cluster: "west", Retire: true})
+	must(t, err)
+	p.waitPhase("succeeded", 1)
+}
+
+// TestAwait_ShortOutage: a group that was away for a moment must still become healthy.
+func TestAwait_ShortOutage(t *testing.T) { inWorld(t, testAwaitShortOutage) }
+
+func testAwaitShortOutage(t *testing.T) {
+	c := startTwoCities(t)
+	c.hn.playCluster("east", c.release)
+	c.sz.playCluster("east", c.old)
+	p := c.hq.promote("prod/web:2", "live", "{name: both, groups: [hq/sz, hq/hn], await: healthy, soak: 10m}")
+	p.waitGroupPhase("hq/sz", "running", "not deployed")
+	bringBack := c.loseCanary("offline")
+	p.waitPhase("soaking", 0)
+	bringBack()
+	p.waitGroupPhase("hq/sz", "running", "not deployed")
+}
+
 // TestAwait_Restarts: no restart on the way ends a soak early, or hides a failure.
 func TestAwait_Restarts(t *testing.T) { inWorld(t, testAwaitRestarts) }
 
@@ -233,7 +290,7 @@ func testAwaitRestarts(t *testing.T) {
 	p.waitGroupPhase("hq/gd/sz", "failed", "CrashLoopBackOff")
 }
 
-// TestRunning_AfterRollback: without the key a wave ignores health, but a rollback is followed until the release has stopped.
+// TestRunning_AfterRollback: without the key a wave ignores health, but a rollback is followed while the release runs.
 func TestRunning_AfterRollback(t *testing.T) { inWorld(t, testRunningAfterRollback) }
 
 func testRunningAfterRollback(t *testing.T) {
@@ -251,6 +308,6 @@ func testRunningAfterRollback(t *testing.T) {
 	p.waitRunning("hq/sz", "unknown")
 	bringBack()
 	p.waitRunning("hq/sz", "failing")
-	cluster.runs(c.old, "healthy")
+	c.hq.promote("prod/web:2", "live", canaryWave) // the image is wanted again
 	p.waitRunning("hq/sz", "")
 }

@@ -353,6 +353,9 @@ func (a *walk) failures(wave uint32) (reason string, over bool) {
 	if len(failed) > 3 {
 		list += ", …"
 	}
+	if plan.AwaitHealthy { // a rollback replaces the reasons of the groups
+		list += ": " + groupOf(a.r, failed[0]).Reason
+	}
 	switch {
 	case a.m.level < LifecycleLevel: // the text is stored, so older members must get the same
 		return fmt.Sprintf("failed are %d of at most %d groups: %s", len(failed), plan.MaxFailures, list), true

@@ -153,10 +153,11 @@ func whyAbsent(g *catalogv1.RolloutGroup) string {
 }
 
 // canaryReturned reports whether a canary that went offline after its release is back. Its failures and its deadline
-// then count again.
+// then count again. The same goes for each group that has the release, if its wave awaits health.
 func (a *walk) canaryReturned(g *catalogv1.RolloutGroup) bool {
 	if a.m.level < CanaryLevel || g.Phase != GroupOffline || a.isAway(g) {
 		return false
 	}
-	return g.Awaited || a.isOpen(g) && IsCanary(a.r, g)
+	mustBeHealthy := running.AwaitsHealth(a.r, g) && len(g.Receipts) > 0
+	return g.Awaited || a.isOpen(g) && (mustBeHealthy || IsCanary(a.r, g))
 }

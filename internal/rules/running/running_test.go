@@ -27,14 +27,17 @@ func TestSummarize(t *testing.T) {
 		{"another name", []Image{{Repository: "x/y", Digest: "new", State: Starting}}, "new", false, Starting},
 		{"a tag under the local name", []Image{{Repository: "hq/web", Tag: "live", State: Failing}}, "new", false, Failing},
 		{"a report from before the release", []Image{web("new", Healthy)}, "old", false, Unknown},
+		{"an old pod under another name", []Image{{Repository: "x/y", Digest: "old", State: Healthy}}, "new", false, NotDeployed},
+		{"a tag that is held", []Image{{Repository: "prod/web", Tag: "2", State: Failing}}, "new", false, Failing},
 		{"silence", []Image{web("old", Unknown)}, "new", false, Unknown},
 		{"rolled back and gone", []Image{web("old", Healthy), web("", Starting)}, "old", true, ""},
 		{"rolled back and still there", []Image{web("amd64", Failing)}, "old", true, Failing},
 	} {
-		c := Cluster{Name: "east", Images: tt.images, Shown: func(string, string) string { return tt.shown }}
+		shown := func(_, tag string) string { return map[string]string{"live": tt.shown}[tag] }
+		c := Cluster{Name: "east", Images: tt.images, Shown: shown}
 		s := Subject{
 			Repository: "prod/web", Tag: "live", Digest: "new", LocalName: "hq/web", Digests: []string{"new", "amd64"},
-			RolledBack: tt.rolledBack,
+			SourceTag: "2", Earlier: []string{"old"}, RolledBack: tt.rolledBack,
 		}
 		if got := Summarize([]Cluster{c}, s); got.GetState() != tt.want {
 			t.Errorf("%s: got %v, want %q", tt.name, got, tt.want)

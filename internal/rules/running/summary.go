@@ -21,8 +21,12 @@ type Subject struct {
 	Repository, Tag, Digest string
 	// LocalName is the name of the repository in the site's registry.
 	LocalName string
-	// Digests has Digest and the manifests of its platforms.
+	// SourceTag is the tag from which it was promoted.
+	SourceTag string
+	// Digests has Digest and the manifests of its platforms. After a rollback, it lacks those that the ref has now.
 	Digests []string
+	// Earlier are other images of the ref. They identify the repository under any name.
+	Earlier []string
 	// RolledBack means that the image should no longer run.
 	RolledBack bool
 }
@@ -31,10 +35,13 @@ type Subject struct {
 func (c Cluster) byDigest(s Subject) map[string]*catalogv1.Running {
 	found := map[string]*catalogv1.Running{}
 	for _, im := range c.Images {
-		inRepository := im.Repository == s.Repository || im.Repository == s.LocalName
+		inRepository := im.Repository == s.Repository || im.Repository == s.LocalName || slices.Contains(s.Earlier, im.Digest)
 		digest := im.Digest
 		if digest == "" && inRepository { // it was not pulled yet
 			digest = c.Shown(s.Repository, im.Tag)
+			if digest == "" && im.Tag == s.SourceTag {
+				digest = s.Digest
+			}
 		}
 		switch {
 		case slices.Contains(s.Digests, digest):
@@ -51,6 +58,10 @@ func (c Cluster) byDigest(s Subject) map[string]*catalogv1.Running {
 
 // Summarize returns how a subject runs at some clusters. It is nil if none of them runs it, or is expected to.
 func Summarize(clusters []Cluster, s Subject) (sum *catalogv1.Running) {
+	releasedAgain := s.RolledBack && !slices.Contains(s.Digests, s.Digest)
+	if releasedAgain {
+		return nil
+	}
 	for _, c := range clusters {
 		sum = Worst(sum, c.state(s))
 	}

@@ -1,9 +1,12 @@
 package rollout
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
@@ -50,15 +53,17 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 	if !awaited && g.GetRunning() == nil && !o.hasClusters(g.GetGroup()) {
 		return
 	}
-	subjects := c.subjects(o, r, g)
-	if len(subjects) == 0 {
+	changed, others := c.subjects(o, r, g)
+	if len(changed) == 0 {
 		return
 	}
-	state, silent, err := c.askRunning(o, r, g, subjects)
+	state, silent, err := c.askRunning(o, r, g, changed)
 	if !awaited {
 		seen.Running = printable(lastKnown(g.GetRunning(), state, err))
 		return
 	}
+	ofOthers, _, othersErr := c.askRunning(o, r, g, others)
+	state, err = withOthers(g, state, ofOthers), cmp.Or(err, othersErr)
 	seen.Running = printable(awaitedState(g.GetRunning(), state, silent, err))
 	if !isUnreleased(g) {
 		judgeByHealth(g, seen, err)
@@ -100,15 +105,29 @@ func lastKnown(stored, state *catalogv1.Running, err error) *catalogv1.Running {
 	return unknown(stored, err)
 }
 
+// withOthers adds the state of the images that a release does not change. They must be healthy, too. But until the group has
+// succeeded, their failure may be what the release fixes, so the wave waits.
+func withOthers(g *catalogv1.RolloutGroup, changed, others *catalogv1.Running) *catalogv1.Running {
+	if changed == nil {
+		return nil
+	}
+	hasVerdict := g.GetPhase() == catalog.GroupSucceeded || g.GetPhase() == catalog.GroupFailed
+	if others.GetState() == running.Failing && !hasVerdict {
+		others = proto.CloneOf(others)
+		others.State = running.Starting
+	}
+	return running.Worst(changed, others)
+}
+
 // awaitedState returns the state of a group whose health is awaited. It is never nil.
 func awaitedState(stored, state *catalogv1.Running, silent []string, err error) *catalogv1.Running {
 	switch {
 	case err != nil:
 		return unknown(stored, err)
+	case len(silent) > 0: // it may have deployed the release since its last report
+		return running.Worst(state, &catalogv1.Running{State: running.Unknown, Cluster: silent[0], Reason: running.ReasonSilent})
 	case state != nil:
 		return state
-	case len(silent) > 0:
-		return &catalogv1.Running{State: running.Unknown, Cluster: silent[0], Reason: running.ReasonSilent}
 	}
 	return &catalogv1.Running{State: running.NotDeployed, Reason: "no cluster reports a digest that this release changes"}
 }

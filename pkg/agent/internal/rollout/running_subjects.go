@@ -8,28 +8,39 @@ import (
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
-// subjects returns the images whose state says how a release runs in a group. Those are the ones that it changes there, since
-// the pods of the others prove nothing. If the group had the whole release before, all of them count.
-func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup) []subject {
+// subjects returns the images that a release changes in a group, and its other images. The pods of the others don't prove that
+// it is deployed. If the group had the whole release before, all items count as changed.
+func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup) (changed, others []subject) {
 	rolledBack := r.GetUndone() != nil
-	var all, changed []subject
+	subjectOf := func(it *catalogv1.RolloutItem) subject {
+		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
+		return subject{ref, it.GetTarget().GetDigest(), it.GetSourceTag(), rolledBack}
+	}
 	for i, it := range r.GetItems() {
-		s := subject{catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}, it.GetTarget().GetDigest(), rolledBack}
+		s := subjectOf(it)
 		movedByAnother := it.GetSupersededBy() != "" && !rolledBack
 		if movedByAnother || !o.fabric.Wants(g.GetGroup(), s.ref) {
 			continue
 		}
-		all = append(all, s)
 		before := g.GetBefore()[i]
 		hadImage := before == s.digest || before == "" && c.promoted.showsElsewhere(o.snap, r, g.GetGroup(), s)
-		if !hadImage {
+		if hadImage {
+			others = append(others, s)
+		} else {
 			changed = append(changed, s)
 		}
 	}
 	if len(changed) == 0 && !rolledBack {
-		return all
+		changed, others = others, nil
 	}
-	return changed
+	for _, it := range r.GetUnchanged() {
+		s := subjectOf(it)
+		rec, _ := o.snap.Get(s.ref) // the rollout does not hold it, so it may have moved
+		if o.fabric.Wants(g.GetGroup(), s.ref) && catalog.ShownBy(rec, g.GetGroup()) == s.digest {
+			others = append(others, s)
+		}
+	}
+	return changed, others
 }
 
 // promotedTags finds the promoted tags of an image. It remembers them while the catalog has the same revision.

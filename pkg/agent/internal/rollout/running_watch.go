@@ -37,6 +37,7 @@ var errNotAnswered = errors.New("the group has not answered yet")
 type subject struct {
 	ref        catalog.Ref
 	digest     string
+	sourceTag  string
 	rolledBack bool
 }
 
@@ -164,8 +165,9 @@ func (w *runningWatch) askOnce(
 		req.Known, req.Wait = last.GetChecksum(), durationpb.New(q.wait)
 	}
 	for _, s := range q.subjects {
-		req.Subjects = append(req.Subjects,
-			&adminv1.RunningSubject{Repository: s.ref.Repository, Tag: s.ref.Tag, Digest: s.digest, RolledBack: s.rolledBack})
+		req.Subjects = append(req.Subjects, &adminv1.RunningSubject{
+			Repository: s.ref.Repository, Tag: s.ref.Tag, Digest: s.digest, SourceTag: s.sourceTag, RolledBack: s.rolledBack,
+		})
 	}
 	ctx, cancel := context.WithTimeout(ctx, req.GetWait().AsDuration()+answerTimeout)
 	defer cancel()

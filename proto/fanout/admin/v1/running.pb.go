@@ -344,7 +344,9 @@ type RunningSubject struct {
 	// digest is the digest of the image.
 	Digest string `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
 	// rolled_back means that the image should no longer run.
-	RolledBack    bool `protobuf:"varint,4,opt,name=rolled_back,json=rolledBack,proto3" json:"rolled_back,omitempty"`
+	RolledBack bool `protobuf:"varint,4,opt,name=rolled_back,json=rolledBack,proto3" json:"rolled_back,omitempty"`
+	// source_tag is the tag from which the image was promoted. A pod that names it can't pull it while that tag is held.
+	SourceTag     string `protobuf:"bytes,5,opt,name=source_tag,json=sourceTag,proto3" json:"source_tag,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -405,6 +407,13 @@ func (x *RunningSubject) GetRolledBack() bool {
 		return x.RolledBack
 	}
 	return false
+}
+
+func (x *RunningSubject) GetSourceTag() string {
+	if x != nil {
+		return x.SourceTag
+	}
+	return ""
 }
 
 // RunningResponse is signed by the group's leader, unless that has no certificate.
@@ -625,7 +634,7 @@ const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\x05nonce\x18\x03 \x01(\fR\x05nonce\x12\x14\n" +
 	"\x05known\x18\x04 \x01(\x06R\x05known\x12-\n" +
 	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x12\x18\n" +
-	"\adetails\x18\x06 \x01(\bR\adetails\"{\n" +
+	"\adetails\x18\x06 \x01(\bR\adetails\"\x9a\x01\n" +
 	"\x0eRunningSubject\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -633,7 +642,9 @@ const file_fanout_admin_v1_running_proto_rawDesc = "" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x16\n" +
 	"\x06digest\x18\x03 \x01(\tR\x06digest\x12\x1f\n" +
 	"\vrolled_back\x18\x04 \x01(\bR\n" +
-	"rolledBack\"k\n" +
+	"rolledBack\x12\x1d\n" +
+	"\n" +
+	"source_tag\x18\x05 \x01(\tR\tsourceTag\"k\n" +
 	"\x0fRunningResponse\x12\x16\n" +
 	"\x06answer\x18\x01 \x01(\fR\x06answer\x12\x1c\n" +
 	"\tsignature\x18\x02 \x01(\fR\tsignature\x12\"\n" +

@@ -131,7 +131,7 @@ func (s *RolloutHandlers) startRollout(
 	if err := mayEnd(ctx, ends); err != nil {
 		return nil, err
 	}
-	unreported, err := plans.CheckReporters(p, items)
+	unreported, err := plans.CheckReporters(ctx, p, items)
 	if err != nil {
 		return nil, err
 	}

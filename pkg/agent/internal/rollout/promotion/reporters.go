@@ -1,14 +1,19 @@
 package promotion
 
 import (
+	"context"
 	"fmt"
 	"slices"
+	"sync"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -17,9 +22,14 @@ import (
 // maxWithoutReporter bounds the groups that a message names.
 const maxWithoutReporter = 40
 
+// silentTimeout bounds how long the groups of a wave are asked for their silent clusters.
+const silentTimeout = 2 * time.Second
+
 // CheckReporters warns of the groups whose health a plan awaits, but to which no cluster reports. It refuses a wave in which
 // no group could report.
-func (pl *Planner) CheckReporters(p *catalogv1.Plan, items []*catalogv1.RolloutItem) (warnings []string, err error) {
+func (pl *Planner) CheckReporters(
+	ctx context.Context, p *catalogv1.Plan, items []*catalogv1.RolloutItem,
+) (warnings []string, err error) {
 	for _, w := range p.GetWaves() {
 		if !w.GetAwaitHealthy() || len(items) == 0 {
 			continue
@@ -40,8 +50,31 @@ func (pl *Planner) CheckReporters(p *catalogv1.Plan, items []*catalogv1.RolloutI
 			warnings = append(warnings, fmt.Sprintf("wave %s awaits health, and will wait for groups that have no reporter: %s; "+
 				"set one up there, or move them to a wave with 'await: delivered'", w.GetName(), names))
 		}
+		if silent := pl.silentClusters(ctx, subscribed); len(silent) > 0 {
+			warnings = append(warnings, fmt.Sprintf("wave %s awaits health, and will wait for clusters whose reporters are silent: %s; "+
+				"start them, or run 'fanoutctl report --cluster NAME --retire' there", w.GetName(), phrase.List(silent, maxWithoutReporter)))
+		}
 	}
 	return warnings, nil
+}
+
+// silentClusters returns the clusters of some groups whose reports have expired. It leaves out the groups that do not answer
+// in time, since the preflight names those.
+func (pl *Planner) silentClusters(ctx context.Context, groups []string) []string {
+	ctx, cancel := context.WithTimeout(ctx, silentTimeout)
+	defer cancel()
+	silent := make([][]string, len(groups))
+	var asking sync.WaitGroup
+	for i, group := range groups {
+		asking.Go(func() {
+			answer, _ := pl.Overview.Clusters.Ask(ctx, &adminv1.RunningRequest{Group: group})
+			for _, cluster := range answer.GetSilent() {
+				silent[i] = append(silent[i], running.ShortText(cluster)+" in "+group)
+			}
+		})
+	}
+	asking.Wait()
+	return slices.Concat(silent...)
 }
 
 // withoutReporter returns those of some groups that have said that no cluster reports to them.

@@ -19,6 +19,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
 
@@ -129,7 +130,7 @@ func (r *Reports) answer(v view, req *adminv1.RunningRequest) *adminv1.RunningAn
 		if s.RolledBack { // it may crash and start for weeks, and only its end is news
 			fmt.Fprintln(sum, result.Running != nil)
 		} else {
-			fmt.Fprintln(sum, result.Running.GetState())
+			fmt.Fprintln(sum, result.Running.GetState(), len(v.silent) > 0)
 		}
 	}
 	answer.Checksum = sum.Sum64()
@@ -140,7 +141,12 @@ func (r *Reports) answer(v view, req *adminv1.RunningRequest) *adminv1.RunningAn
 func (r *Reports) subject(asked *adminv1.RunningSubject) running.Subject {
 	s := running.Subject{
 		Repository: asked.GetRepository(), Tag: asked.GetTag(), Digest: asked.GetDigest(), RolledBack: asked.GetRolledBack(),
-		LocalName: r.Names.Rules.Name(asked.GetRepository()), Digests: r.withPlatforms(asked.GetDigest()),
+		SourceTag: asked.GetSourceTag(), LocalName: r.Names.Rules.Name(asked.GetRepository()), Digests: r.withPlatforms(asked.GetDigest()),
+	}
+	if rec, ok := r.Node.Catalog().Get(catalog.Ref{Repository: s.Repository, Tag: s.Tag}); ok {
+		for _, content := range catalog.Content(rec) {
+			s.Earlier = append(s.Earlier, content.Descriptor.GetDigest())
+		}
 	}
 	if s.RolledBack { // a platform that the release did not change is a part of the good image, too
 		good := r.withPlatforms(r.shown(r.Node.Catalog(), s.Repository, s.Tag))
