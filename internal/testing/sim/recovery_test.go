@@ -54,6 +54,7 @@ func (s *sim) loseHeadquarters(r *rand.Rand, saved backup) {
 	s.sleep(between(r, 0, time.Minute))
 	began := time.Now()
 	s.restore(saved)
+	s.unpublishDestroyed()
 	s.convergeAt(reachable)
 	s.t.Logf("%d groups have recovered after %s", len(s.groups)-1, time.Since(began).Round(time.Second))
 	for _, link := range away.traffic.links {
@@ -62,6 +63,24 @@ func (s *sim) loseHeadquarters(r *rand.Rand, saved backup) {
 	s.converge()
 	s.push(r, f, s.newImage(r, f, 1<<10))
 	s.converge()
+}
+
+// unpublishDestroyed gives up the tags whose only copies were at headquarters. Until a person does that or pushes them again,
+// headquarters is right to report them as lost.
+func (s *sim) unpublishDestroyed() {
+	var names []string
+	s.locked(func() {
+		for _, f := range s.refs {
+			if f.onlyAtHeadquarters {
+				names = append(names, f.name)
+			}
+		}
+	})
+	slices.Sort(names)
+	for _, name := range names {
+		_, err := ask(s.hq(), (*process).Unpublish, &adminv1.UnpublishRequest{Ref: name})
+		s.say("unpublish %s: %v", name, err) // the backup may lack it
+	}
 }
 
 func (s *sim) destroyHeadquarters() {
