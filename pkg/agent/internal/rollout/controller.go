@@ -62,6 +62,8 @@ type Controller struct {
 
 // progress is what the controller knows of one rollout.
 type progress struct {
+	soakEnd time.Time // since when the soak only waits for its groups to confirm their health; else zero
+
 	// at is when an observation was proposed last, by the monotonic clock; zero if none was in this term.
 	at time.Time
 	// The last complete observation: of which version of the rollout it was, and when.
@@ -221,7 +223,7 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 	seen := &catalogv1.ObserveRollout{Id: r.GetId(), Seen: r.GetVersion(), Check: p.result,
 		WindowOpen: c.windowOpen(r, o.now)}
 	if !p.at.IsZero() {
-		seen.Elapsed = durationpb.New(o.instant.Sub(p.at))
+		seen.Elapsed = durationpb.New(c.confirmedTime(p, r, o.instant))
 	}
 	for _, g := range r.GetGroups() {
 		group := o.group(r, g)

@@ -52,6 +52,7 @@ type groupAnswer struct {
 	running map[subject]*catalogv1.Running
 	silent  []string // clusters
 	err     error
+	opened  time.Time // of its question
 }
 
 // runningWatch keeps one question open at each group whose clusters matter to a rollout. It lives for one term of
@@ -69,6 +70,7 @@ type runningWatch struct {
 
 type openQuestion struct {
 	question
+	opened time.Time
 	cancel context.CancelFunc
 }
 
@@ -105,6 +107,19 @@ func (w *runningWatch) get(group string, q question) (sum *catalogv1.Running, si
 	return sum, answer.silent, nil
 }
 
+// confirm reports whether a group has answered a question that was opened at a time or later. It ends an older question, so
+// that commit opens a new one.
+func (w *runningWatch) confirm(group string, since time.Time) bool {
+	if open, isOpen := w.open[group]; isOpen && open.opened.Before(since) {
+		open.cancel()
+		delete(w.open, group)
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	answer := w.answers[group]
+	return answer.err == nil && !answer.opened.Before(since)
+}
+
 // commit opens the questions of the last observation, and ends all others.
 func (w *runningWatch) commit(ctx context.Context) {
 	for group, open := range w.open {
@@ -124,7 +139,7 @@ func (w *runningWatch) commit(ctx context.Context) {
 		}
 		q := w.wanted[group]
 		asking, cancel := context.WithCancel(ctx)
-		w.open[group] = openQuestion{q, cancel}
+		w.open[group] = openQuestion{q, time.Now(), cancel}
 		w.asking.Go(func() { w.follow(asking, group, q) })
 	}
 	clear(w.wanted)
@@ -133,10 +148,11 @@ func (w *runningWatch) commit(ctx context.Context) {
 // follow asks a group one question again and again, until ctx ends.
 func (w *runningWatch) follow(ctx context.Context, group string, q question) {
 	var last *adminv1.RunningAnswer
+	opened := time.Now()
 	for pause := minAskPause; ; {
 		var err error
 		last, err = w.askOnce(ctx, group, q, last)
-		answer := groupAnswer{running: map[subject]*catalogv1.Running{}, silent: last.GetSilent(), err: err}
+		answer := groupAnswer{running: map[subject]*catalogv1.Running{}, silent: last.GetSilent(), err: err, opened: opened}
 		for i, result := range last.GetResults() {
 			answer.running[q.subjects[i]] = result.GetRunning()
 		}
