@@ -32,6 +32,9 @@ func (t *site) checkMove(name, digest string) {
 	case digest != "" && (img == nil || img.repo != repo):
 		s.violated("unchanged: %s shows %s as %s, which nobody has pushed", t.name, name, digest)
 	case registry.IsHoldTag(tag), f != nil && f.onlyAtHeadquarters:
+	case img != nil && img.trial.forbids(t.group):
+		s.violated("stops at the canary: %s shows %s as %s, which %s at %s",
+			t.name, name, short(digest), img.trial.what, img.trial.canary.path)
 	case f == nil || !slices.Contains(f.values[t.group], digest):
 		s.violated("least reach: %s shows %s as %s, which was not published for it", t.name, name, short(digest))
 	case digest == "" && t.group.trims && !f.isPin():

@@ -294,7 +294,7 @@ func (t *site) wipe() (done bool) {
 				return
 			}
 			for _, t := range t.registryUsers() {
-				t.wiped = time.Now()
+				t.wiped, t.runs = time.Now(), nil
 				for _, f := range s.refs {
 					t.loses(f)
 				}

@@ -135,6 +135,7 @@ func (s *sim) checkPullable(r *rand.Rand) {
 
 // checkPullable is that check for one site. s.mu is held.
 func (t *site) checkPullable() {
+	t.checkRunning()
 	for _, f := range t.s.allRefs() {
 		img := t.s.images[t.shows(f)]
 		if img == nil || t.mayDelete(f) {

@@ -144,6 +144,8 @@ type image struct {
 	keep int
 	// purged is set from a purge until the next push.
 	purged bool
+	// trial is set if a wave awaits its health.
+	trial *trial
 }
 
 func (img *image) pinName() string {

@@ -127,11 +127,17 @@ func (p pipeline) deliverBuilds(n int) {
 	}
 }
 
-// promoteAs gives the image of a build to a tag in all groups, and returns the ID of the rollout.
-func (p pipeline) promoteAs(build, target *ref) (id string) {
-	for range 10 { // with an ID, the request is safe to repeat
+// newID returns an ID for a rollout. With one, its request is safe to repeat.
+func (p pipeline) newID() (id string) {
+	for range 10 {
 		id += string(rune('a' + p.r.IntN(26)))
 	}
+	return id
+}
+
+// promoteAs gives the image of a build to a tag in all groups, and returns the ID of the rollout.
+func (p pipeline) promoteAs(build, target *ref) (id string) {
+	id = p.newID()
 	req := &adminv1.StartRolloutRequest{Refs: []string{build.name}, RolloutId: id}
 	p.expect(target, p.current(build), p.groups...)
 	if strings.HasPrefix(target.tag, versionPrefix) {

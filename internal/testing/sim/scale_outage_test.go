@@ -23,7 +23,7 @@ const (
 // outage lets the tree rest, and then powers off one province for two minutes.
 func (x *largeTree) outage() {
 	x.sleep(130 * time.Second) // until unused connections are closed
-	x.checkIdleLinks()
+	x.checkIdleLinks(2 * time.Minute)
 	x.printLookCost()
 
 	province := x.cities[0].parent
@@ -43,9 +43,8 @@ func (x *largeTree) outage() {
 	x.converge()
 }
 
-// checkIdleLinks finds the busiest link of two minutes at rest.
-func (x *largeTree) checkIdleLinks() {
-	const length = 2 * time.Minute
+// checkIdleLinks finds the busiest link of some time at rest.
+func (x *largeTree) checkIdleLinks(length time.Duration) {
 	carried := func(t *site) int64 { return t.group.uplink.Forward.Bytes() + t.group.uplink.Back.Bytes() }
 	before := map[*site]int64{}
 	for _, t := range x.below() {
@@ -56,7 +55,7 @@ func (x *largeTree) checkIdleLinks() {
 	for t, bytes := range before {
 		most = max(most, carried(t)-bytes)
 	}
-	perDay := float64(most) * float64(24*time.Hour/length)
+	perDay := float64(most) * 24 / length.Hours()
 	x.t.Logf("the busiest link at rest carries %.2f MB a day, without the headers of TCP and IP", perDay/1e6)
 	x.must(unless(perDay < idleBytesPerDay, "a link at rest carries %.0f bytes a day", perDay))
 }

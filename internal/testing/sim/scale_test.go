@@ -28,6 +28,7 @@ var (
 	scaleRegions   = flag.Uint("scale.regions", 0, "regions, a tier between headquarters and the provinces")
 	scalePushes    = flag.Uint("scale.pushes", 20, "pushes of the scenarios steady, backlog and failover")
 	scaleBurst     = flag.Uint("scale.burst", 200, "pushes of the scenario burst")
+	scaleRest      = flag.Duration("scale.rest", 2*time.Minute, "last part of the scenario rest; 30m includes a repeated question to each city")
 )
 
 const (
@@ -36,7 +37,7 @@ const (
 	scaleLayer    = 10 << 10
 )
 
-// TestScale measures a large tree. It checks the guarantees. Only the scenario outage has limits for figures.
+// TestScale measures a large tree. It checks the guarantees. Only the scenarios rest and outage have limits for figures.
 func TestScale(t *testing.T) {
 	if *scaleCities == 0 {
 		t.Skip("run it with make sim-scale")
@@ -48,7 +49,7 @@ func TestScale(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			repeat := fmt.Sprintf("make sim-scale SCENARIOS=%s CITIES=%d, with the same SIMFLAGS", name, *scaleCities)
 			simulate(t, 1, repeat, func(s *sim) {
-				if name == "outage" || name == "recovery" { // both need TLS and signed records
+				if name == "outage" || name == "recovery" || name == "rest" { // they need TLS and signed records
 					s.certificates = 90 * 24 * time.Hour
 				}
 				f(startLargeTree(s))
@@ -326,12 +327,6 @@ func (x *largeTree) failover() {
 		fault.Wait()
 		leader.boot()
 	})
-}
-
-// rest measures a minute in which nothing happens, after the pauses between heartbeats have grown.
-func (x *largeTree) rest() {
-	x.sleep(30 * time.Second)
-	x.measure("a minute at rest", func() { x.sleep(time.Minute) })
 }
 
 // apply gives all cities another repository and a lower subscribe.keep, while one in ten is away. The account of a link has

@@ -52,6 +52,7 @@ var actions = slices.Concat(workloads, []kind{
 	{40, hangDisk}, {40, damageDatabase},
 
 	{25, applyKeep}, {35, promoteAndBuild}, {35, pinAndBuild}, {35, buildBehindBudget},
+	{45, releaseToCluster}, {25, runOldImage},
 })
 
 // action is one line of a schedule.

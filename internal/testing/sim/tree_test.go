@@ -98,6 +98,7 @@ type site struct {
 	clients int       // how many changes that were made at its registry are not in the catalog yet
 	closed  int       // how many faults keep clients away, from before a loss of data until the recovery
 	wiped   time.Time // when its registry last lost content
+	runs    *image    // what a cluster runs, unless a wipe has removed it
 	moved   time.Time // when a tag last moved there
 	// unsure is set if the agent has ended right after a move, until it is synced again. It does not know whether it
 	// has put that tag, so it must take a push without a notification for a rival.

@@ -202,6 +202,20 @@ var mutants = []mutant{
 		broken:    "r.pinned[t.Image] = false",
 		sim:       "TestKeepSparesPinnedTags", simSays: "whose image it keeps for app/shop:fanout-pin.",
 	},
+	{
+		guarantee: "what runs, stays: give a running image no hold",
+		file:      "pkg/agent/internal/site/refs/stage.go",
+		old:       "return InUse, nil",
+		broken:    "return Wanted, nil",
+		sim:       "TestRunningImageStays", simSays: "what runs, stays: ",
+	},
+	{
+		guarantee: "silence is no health: let a report count for an hour longer",
+		file:      "pkg/agent/internal/site/clusters/reports.go",
+		old:       "time.Now().Add(ttl)",
+		broken:    "time.Now().Add(ttl + time.Hour)",
+		sim:       "TestWavesAwaitHealth", simSays: "stops at the canary: ",
+	},
 }
 
 func main() {
