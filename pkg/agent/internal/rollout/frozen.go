@@ -70,6 +70,10 @@ func (c *Controller) passFreezes(
 	if past == nil || g.GetAttempts() == 0 || !frozen && !o.keepsImage(r, g.GetGroup()) {
 		return
 	}
+	isUnfinished := func(g *catalogv1.RolloutGroup) bool { return unfinished(r, g) }
+	if catalog.Ended(r) && !slices.ContainsFunc(r.GetGroups(), isUnfinished) {
+		return // it is only observed for its clusters, and a later freeze is not its business
+	}
 	why := ""
 	for path := g.GetGroup(); path != ""; path = grouppath.Parent(path) {
 		f := o.fabric.Freeze(path)
