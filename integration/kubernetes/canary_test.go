@@ -3,6 +3,7 @@
 package kubernetes
 
 import (
+	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
@@ -160,16 +161,48 @@ func (c *twoCities) release(tag string, image remote.Taggable) (r outcome) {
 			hasEnded = true
 		case <-time.After(time.Second):
 		}
+		if r.failedAt.IsZero() {
+			r.failedAt = c.firstFailure()
+		}
 		if c.deploy(c.canary) {
 			r.movedAt = time.Now()
 		}
 		c.deploy(c.second)
-		pods := c.Node.Must("kubectl -n shop-sz get pods -o 'jsonpath={.items[*].status.containerStatuses}'")
-		if r.failedAt.IsZero() && (strings.Contains(pods, `"exitCode":1,`) || strings.Contains(pods, "ImagePull")) {
-			r.failedAt = time.Now()
-		}
 	}
 	return r
+}
+
+// firstFailure returns when a pod of the canary has crashed, or has begun a pull that failed. It is zero if none has.
+func (c *twoCities) firstFailure() time.Time {
+	type state struct {
+		Waiting    struct{ Reason string }
+		Terminated struct {
+			ExitCode   int
+			FinishedAt time.Time
+		}
+	}
+	var pods struct {
+		Items []struct {
+			Status struct {
+				StartTime         time.Time
+				ContainerStatuses []struct{ LastState, State state }
+			}
+		}
+	}
+	c.must(json.Unmarshal([]byte(c.Node.Must("kubectl -n shop-sz get pods -o json")), &pods))
+	for _, pod := range pods.Items {
+		for _, s := range pod.Status.ContainerStatuses {
+			switch {
+			case s.LastState.Terminated.ExitCode == 1:
+				return s.LastState.Terminated.FinishedAt
+			case s.State.Terminated.ExitCode == 1:
+				return s.State.Terminated.FinishedAt
+			case strings.Contains(s.State.Waiting.Reason, "ImagePull"):
+				return pod.Status.StartTime
+			}
+		}
+	}
+	return time.Time{}
 }
 
 // deploy plays the deployment tool of a city. It reports whether the tag has moved.
