@@ -239,3 +239,16 @@ func testCanaryDiesInItsSoak(t *testing.T) {
 	waits.waitPhase("soaking", 0)
 	waits.waitPhase("succeeded", 2)
 }
+
+// TestCanary_Reconnects: a connection that ends and is opened again fails no soak.
+func TestCanary_Reconnects(t *testing.T) { inWorld(t, testCanaryReconnects) }
+
+func testCanaryReconnects(t *testing.T) {
+	c := startTwoCities(t)
+	p := c.hq.promote("prod/web:2", "live", "{name: canary, groups: [hq/sz], soak: 1m, onOffline: fail}", lastWave)
+	p.waitPhase("soaking", 0)
+	c.sz.stop()
+	time.Sleep(2 * time.Second)
+	c.sz.start()
+	p.waitPhase("succeeded", 2)
+}

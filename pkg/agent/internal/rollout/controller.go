@@ -52,6 +52,7 @@ type Controller struct {
 	exceptions exceptions
 	running    *runningWatch
 	promoted   promotedTags
+	outages    map[string]outage // by group
 
 	active   map[string]*progress // by rollout
 	joinedAt time.Time            // when rollouts that have succeeded were checked last
@@ -93,6 +94,7 @@ func (c *Controller) init() *Controller {
 	c.active, c.results = map[string]*progress{}, make(chan checkResult)
 	c.failures = &failureCounter{earlier: map[failureKey]uint32{}}
 	c.running = newRunningWatch(c.AskRunning)
+	c.outages = map[string]outage{}
 	c.exceptions.groups = map[exceptionKey]*exceptionState{}
 	return c
 }

@@ -22,6 +22,10 @@ import (
 // have read the tag just before it moved back.
 const deployLag = time.Hour
 
+// reconnectTime is how long a group may be unreachable before it counts as lost. A new certificate or an election on its route
+// also ends its connection, and must not fail a good release.
+const reconnectTime = 10 * time.Second
+
 var (
 	errNoReporter  = errors.New("the group has no reporter")
 	errUnreachable = errors.New("the group is unreachable")
@@ -43,7 +47,7 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 	rolledBack := r.GetUndone() != nil
 	awaited := running.AwaitsHealth(r, g) && !rolledBack
 	if !awaited && !rolledBack && r.GetPlan().GetWaves()[g.GetWave()].GetSoakNeedsContact() {
-		seen.Contact = o.contact(g.GetGroup())
+		seen.Contact = c.contact(o, g.GetGroup())
 	}
 	isFinal := catalog.Ended(r) && !unfinished(r, g) && !isAskedAfterRollback(r, g, o.believed)
 	if isFinal {
@@ -74,7 +78,7 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 func (c *Controller) askRunning(
 	o *observer, r *catalogv1.Rollout, g *catalogv1.RolloutGroup, subjects []subject,
 ) (state *catalogv1.Running, silent []string, err error) {
-	switch contact := o.contact(g.GetGroup()); {
+	switch contact := c.contact(o, g.GetGroup()); {
 	case o.groups[g.GetGroup()] == nil && r.GetUndone() != nil: // a person has removed it
 		return nil, nil, nil
 	case contact == catalogv1.Contact_CONTACT_LOST:
@@ -152,18 +156,41 @@ func printable(r *catalogv1.Running) *catalogv1.Running {
 func judgeByHealth(g *catalogv1.RolloutGroup, seen *catalogv1.ObservedGroup, askErr error) {
 	moved := seen.GetState() == catalog.ObservedDelivered || len(seen.GetSites()) > 0 || len(g.GetReceipts()) > 0
 	health := seen.GetRunning().GetState()
+	staysOffline := g.GetPhase() == catalog.GroupOffline && errors.Is(askErr, errNotAnswered)
 	if !moved || health == running.Healthy || seen.GetState() == catalog.ObservedFailed {
 		return
 	}
 	seen.Reason, seen.Obstacle = reasons.Running(seen.GetRunning()).GetText(), catalogv1.Obstacle_OBSTACLE_NONE
 	switch {
-	case errors.Is(askErr, errUnreachable):
+	case errors.Is(askErr, errUnreachable), staysOffline:
 		seen.State, seen.Reason = catalog.ObservedOffline, "unreachable since it got the release"
 	case health == running.Failing:
 		seen.State = catalog.ObservedFailed
 	default:
 		seen.State = catalog.ObservedPending
 	}
+}
+
+// outage is a time in which each observation has found a group unreachable.
+type outage struct{ first, last time.Time }
+
+// contact is observer.contact, but gives a group the time to connect again.
+func (c *Controller) contact(o *observer, group string) catalogv1.Contact {
+	contact := o.contact(group)
+	if contact != catalogv1.Contact_CONTACT_LOST {
+		delete(c.outages, group)
+		return contact
+	}
+	out := c.outages[group]
+	if o.instant.Sub(out.last) > time.Minute { // nobody has looked meanwhile
+		out.first = o.instant
+	}
+	out.last = o.instant
+	c.outages[group] = out
+	if out.last.Sub(out.first) < reconnectTime {
+		return catalogv1.Contact_CONTACT_UNKNOWN
+	}
+	return contact
 }
 
 // contact returns whether any site of a group answers. One that has not read its log does not know its clusters yet.
