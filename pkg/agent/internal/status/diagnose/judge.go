@@ -52,7 +52,10 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		},
 	}
 	for _, h := range resp.GetHops() {
-		v.other[h.GetGroup()] = w.Node.OtherHistory(view.Group(h.GetGroup()))
+		// A group that has just followed a restore answers with the new epoch, while its last report has the old one.
+		reported := view.Group(h.GetGroup())
+		isOutdated := h.GetEpoch() != "" && h.GetEpoch() != reported.GetPosition().GetEpoch()
+		v.other[h.GetGroup()] = !isOutdated && w.Node.OtherHistory(reported)
 	}
 	w.compareShown(resp, raw)
 	if h, last := overview.FindSite(view, resp.GetSite()), v.last(); h != nil && states.Of(last) != states.NoRegistry {
