@@ -89,8 +89,9 @@ func TestHarborPullAccounts(t *testing.T) {
 			p.b.tidy("DELETE", fmt.Sprint("/robots/", r.ID))
 		}
 	})
-	behind("[]")
+	behind(`["gd-a"]`)
 	setup(flags...)
+	behind("[]")
 	run(p.hq, "apply", "--yes", "-f", file("groups.yaml",
 		"apiVersion: fanout/v1\nkind: Group\nmetadata: {name: all}\nspec: {groups: ['hq/**'], pull: {private: login}}\n"))
 

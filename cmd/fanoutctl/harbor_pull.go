@@ -61,11 +61,13 @@ func (s setupAgent) talk(ctx context.Context, f func(context.Context, *client.Cl
 }
 
 // PullAccounts implements harborsetup.Fabric.
-func (s setupAgent) PullAccounts(ctx context.Context) (answer *adminv1.PullAccountsResponse, err error) {
+func (s setupAgent) PullAccounts(
+	ctx context.Context, req *adminv1.PullAccountsRequest,
+) (answer *adminv1.PullAccountsResponse, err error) {
 	ctx, cancel := context.WithTimeout(ctx, setupAgentTimeout)
 	defer cancel()
 	err = s.talk(ctx, func(ctx context.Context, c *client.Client) (err error) {
-		answer, err = client.Call(ctx, c.PullAccounts, &adminv1.PullAccountsRequest{})
+		answer, err = client.Call(ctx, c.PullAccounts, req)
 		return err
 	})
 	return answer, err

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fanout-io/fanout/internal/install/harborrights"
@@ -27,6 +28,7 @@ const clustersRobot, clustersSecret = "robot$clusters", "Secret-of-2026"
 type pullSite struct {
 	adminv1.UnimplementedAdminServiceServer
 	answer atomic.Pointer[adminv1.PullAccountsResponse] // nil: the agent is too old
+	secret atomic.Pointer[string]                       // of the account; nil: the agent is too old to check one
 
 	t                *testing.T
 	h                *harbortest.Harbor
@@ -34,11 +36,16 @@ type pullSite struct {
 	url, dir, config string
 }
 
-func (p *pullSite) PullAccounts(context.Context, *adminv1.PullAccountsRequest) (*adminv1.PullAccountsResponse, error) {
-	if answer := p.answer.Load(); answer != nil {
-		return answer, nil
+func (p *pullSite) PullAccounts(_ context.Context, req *adminv1.PullAccountsRequest) (*adminv1.PullAccountsResponse, error) {
+	answer, secret := proto.CloneOf(p.answer.Load()), p.secret.Load()
+	if answer == nil {
+		return nil, unimplemented()
 	}
-	return nil, unimplemented()
+	answer.SecretChecked = secret != nil
+	if secret != nil && req.GetSecret() == *secret {
+		answer.Secret = answer.GetAccounts()[0].GetSecrets()[0]
+	}
+	return answer, nil
 }
 
 func (p *pullSite) Images(_ *adminv1.ImagesRequest, s grpc.ServerStreamingServer[adminv1.ImagesResponse]) error {
@@ -156,7 +163,7 @@ func TestHarborPullAccount(t *testing.T) {
 	contains(t, p.setup(0), "robot$clusters: updated (its pull account allows less)")
 	p.pulls(clustersRobot, clustersSecret, "shop")
 	p.knows(clustersRobot, "hq/**", 1, "shop/**", "payroll/**", "later/**")
-	p.changesNothing(func() { p.setup(0) })
+	p.changesNothing(func() { contains(t, p.setup(0), "can't pull from payroll") })
 	contains(t, p.setupAccount(0, clustersRobot, "Another-secret-1"), "can't pull from later yet")
 	p.pulls(clustersRobot, "Another-secret-1", "payroll", "shop")
 	p.pulls(clustersRobot, clustersSecret)
@@ -242,6 +249,38 @@ func TestHarborPullAccount_MadeByHand(t *testing.T) {
 				contains(t, p.setupAccount(1, clustersRobot, "Another-secret-1"), "does not log in with this secret")
 				contains(t, p.setup(2, "--follow-private"), "below headquarters")
 			})
+		})
+	}
+}
+
+// TestHarborPullAccount_Rotation: a robot gets only valid secrets. The original at headquarters follows once it was named.
+func TestHarborPullAccount_Rotation(t *testing.T) {
+	const next = "Another-secret-1"
+	for _, group := range []string{"hq", "hq/gd"} {
+		t.Run(group, func(t *testing.T) {
+			p := newPullSite(t, group, "")
+			r, err := p.admin.CreatePullRobot(t.Context(), "clusters", "by hand", []string{"shop"}, false)
+			p.must(err)
+			p.must(p.admin.SetSecret(t.Context(), r, clustersSecret))
+			p.knows(clustersRobot, "hq/**", 1, "shop/**")
+			p.secret.Store(new(clustersSecret))
+			contains(t, p.setup(0), "the secret of robot$clusters is not verified")
+			contains(t, p.setup(0, "--dry-run", "-o", "json"), "wantedPullAccounts")
+			if out := p.setupAccount(0, clustersRobot, clustersSecret); strings.Contains(out, "not verified") {
+				t.Error(out)
+			}
+
+			p.knows(clustersRobot, "hq/**", 2, "shop/**")
+			p.secret.Store(new(next))
+			p.changesNothing(func() { contains(t, p.setupAccount(1, clustersRobot, clustersSecret), "has no valid secret") })
+			p.setupAccount(0, clustersRobot, next)
+			p.changesNothing(func() { p.setupAccount(0, clustersRobot, next) })
+			p.pulls(clustersRobot, clustersSecret)
+			p.pulls(clustersRobot, next, "shop")
+
+			p.answer.Store(&adminv1.PullAccountsResponse{Revoked: []string{clustersRobot}})
+			p.setup(0)
+			p.pulls(clustersRobot, next)
 		})
 	}
 }

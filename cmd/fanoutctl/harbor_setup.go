@@ -29,9 +29,11 @@ leaves the rest of the file as it is. What the agent uses now keeps working unti
 With -o json, "changed" says whether anything was changed, and "written" whether the agent needs that restart.
 
 With --pull-account, it also creates a robot with the name of that pull account, which may only pull from the
-account's projects. Each run asks the agent for the accounts, and deletes or narrows such robots if their
-accounts are revoked or allow less. With --follow-private, the agent may make a project private when the
-settings require a login for it.
+account's projects. The agent checks the secret first. Each run deletes or narrows such robots if their accounts
+are revoked or allow less, and names the differences that remain. A robot that you have made at headquarters
+keeps its rights. Once --pull-account has named it, it follows the account's secret and its revocation.
+
+With --follow-private, the agent may make a project private when the settings require a login for it.
 
 With --remove, it deletes the account, its webhooks and their secrets again. Stop the agent first. An account
 that other agents may use stays, unless --robot names it. The robots of pull accounts stay, too. If the site's
@@ -94,7 +96,7 @@ func (a *app) harborSetupCommand() *cobra.Command {
 	f.BoolVar(&o.Remove, "remove", false, "delete the account and its webhooks")
 	f.StringVar(&o.Site, "site", "", "with --remove: the site whose account and webhooks are deleted (default: that of the configuration)")
 	f.StringArrayVar(&pullAccounts, "pull-account", nil, "pull account that gets a robot in this Harbor; can be repeated")
-	f.StringArrayVar(&pullSecretFiles, "pull-secret-file", nil, "file with its newest secret, or - for stdin; one for each --pull-account")
+	f.StringArrayVar(&pullSecretFiles, "pull-secret-file", nil, "file with its secret, or - for stdin; one for each --pull-account")
 	f.BoolVar(&o.FollowPrivate, "follow-private", false, "let the agent make projects private that need a login; later runs keep that right")
 	for _, flag := range []string{"write", "pull-account", "follow-private"} {
 		cmd.MarkFlagsMutuallyExclusive(flag, "remove")

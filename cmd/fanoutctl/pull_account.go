@@ -96,12 +96,14 @@ func (a *app) pullAccountUpdateCommand() *cobra.Command {
 }
 
 func (a *app) pullAccountRotateCommand() *cobra.Command {
-	var finish bool
+	var finish, abort bool
 	cmd := &cobra.Command{
 		Use:   "rotate NAME",
 		Short: "Replace the secret of an account",
 		Long: `Give an account a second secret. Both work while you change the pull secrets of your clusters. Then revoke the
-older one with --finish. Headquarters sees only hashes, so it can't notice if the new secret is the old one.`,
+older one with --finish. Headquarters sees only hashes, so it can't notice if the new secret is the old one.
+
+If the second secret is lost or has leaked, withdraw it with --abort. The older one keeps working.`,
 		Example: `  fanoutctl pull-account rotate 'robot$clusters' --secret-file new-secret
   fanoutctl pull-account rotate 'robot$clusters' --finish`,
 	}
@@ -110,10 +112,14 @@ older one with --finish. Headquarters sees only hashes, so it can't notice if th
 		if finish {
 			change.req.Verb = pull.Finish
 		}
+		if abort {
+			change.req.Verb = pull.Abort
+		}
 	}
 	cmd.Flags().StringVar(&change.secretFile, "secret-file", "", secretFileHelp)
 	cmd.Flags().BoolVar(&finish, "finish", false, "revoke the older of the two secrets")
-	cmd.MarkFlagsMutuallyExclusive("secret-file", "finish")
+	cmd.Flags().BoolVar(&abort, "abort", false, "withdraw the newer of the two secrets")
+	cmd.MarkFlagsMutuallyExclusive("secret-file", "finish", "abort")
 	return cmd
 }
 
@@ -133,7 +139,7 @@ func (a *app) pullAccountListCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List the accounts", Args: noArgs, ValidArgsFunction: cobra.NoFileCompletions,
 		Long: `List the accounts, and the sites that have not confirmed the latest change. A site with a Harbor is also
-named while a robot there has a revoked secret.`,
+named while a robot there is missing, or differs from its account.`,
 		Example: "  fanoutctl pull-account list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {

@@ -16,12 +16,14 @@ import (
 
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/install/pullrobot"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/rules/pull"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/diagnose"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/harbor"
 	"github.com/fanout-io/fanout/pkg/plan"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
+	"github.com/fanout-io/fanout/pkg/view"
 )
 
 // twoHarbors is headquarters and a province, each with a Harbor.
@@ -246,12 +248,21 @@ func testHarborRevocation(t *testing.T, name string, ofProject bool) {
 		return c, r
 	}
 	secret := change(pull.Create, "shop/**").GetSecrets()[0].GetCreatedAt().AsTime()
+	behind(10*time.Second, "gd-a", "hq-a")
+	h.gd.requireProblem(cause.RobotDiffers, view.SeverityDecision, ":hq/gd:gd-a", "lacks a robot", name)
 	hqHarbor, original := create(h.hq, "by hand")
 	gdHarbor, copied := create(h.gd, pullrobot.Mark{Group: "hq/gd", Secret: secret}.String())
-	behind(10 * time.Second)
+	behind(30 * time.Second)
+	h.hq.requireProblem(cause.RobotNotVerified, view.SeverityAdvice, ":hq:hq-a", "the secret of "+name)
+	for text, want := range map[string]bool{"Secret-of-2026": true, "Secret-of-2025": false} {
+		resp, err := h.gd.admin.PullAccounts(t.Context(), &adminv1.PullAccountsRequest{Account: name, Secret: text})
+		if err != nil || !resp.GetSecretChecked() || (resp.GetSecret() != nil) != want {
+			t.Errorf("%s: %v, %v", text, resp, err)
+		}
+	}
 
 	change(pull.Update, "payroll/**")
-	behind(10*time.Second, "gd-a")
+	behind(10*time.Second, "gd-a", "hq-a")
 	must(t, checkContains(h.warnings(h.gd), "may do more than its pull account"))
 	change(pull.Update, "shop/**")
 	behind(10 * time.Second)
@@ -272,6 +283,44 @@ func testHarborRevocation(t *testing.T, name string, ofProject bool) {
 	behind(30 * time.Second)
 
 	h.gd.faulty.Turn(func(k *harbortest.Knobs) { k.Version = "v2.11.0" })
-	must(t, checkContains(h.warnings(h.gd), "can't see whether", name))
+	must(t, checkContains(h.warnings(h.gd), "is not verified", name))
 	behind(10*time.Second, "gd-a")
+}
+
+// TestLogins_Told: apply says what it closes, and status names the logins that differ from the settings.
+func TestLogins_Told(t *testing.T) { inWorld(t, testLoginsTold) }
+
+func testLoginsTold(t *testing.T) {
+	sites := start(t, spec{name: "hq", group: "hq", fake: true, harbor: true, webhooks: true}, spec{name: "sz", group: "hq/sz"})
+	hq, sz := sites["hq"], sites["sz"]
+	public := harbortest.Project{Metadata: map[string]string{"public": "true"}}
+	hq.faulty.SetProject("k8s", harbortest.Project{})
+	hq.faulty.SetProject("shop", public)
+	pushAndWait(hq, "k8s/pause:1", sz)
+	pushAndWait(hq, "shop/web:1", sz)
+	time.Sleep(6 * time.Minute)
+	must(t, checkContains(hq.applyPull("{private: login}"), "login for images in k8s;", "a site's own images"))
+	sz.waitPullStatus("k8s/pause:1", "", http.StatusUnauthorized)
+	told, err := hq.admin.RegistryAuthority(t.Context(), &adminv1.RegistryAuthorityRequest{Site: "sz", Projects: []string{"k8s", "shop"}})
+	if !slices.Equal(told.GetLogins().GetClosedProjects(), []string{"k8s"}) {
+		t.Errorf("mirror learns %v, %v", told, err)
+	}
+
+	for i := range 70 {
+		hq.faulty.SetProject(fmt.Sprint(strings.Repeat("a", 240), i), public)
+	}
+	time.Sleep(time.Minute)
+	hq.requireProblem(cause.TooManyPublicProjects, view.SeverityDecision, "shop")
+
+	request := &adminv1.ApplySettingsRequest{}
+	for _, team := range []string{"k8s", "shop"} {
+		doc, err := plan.ParseGroup("pull.yaml", fmt.Appendf(nil,
+			"{apiVersion: fanout/v1, kind: Group, metadata: {name: %s}, spec: {groups: [hq/sz], pull: {login: ['%[1]s/**']}}}", team))
+		must(t, err)
+		request.Groups = append(request.Groups, doc)
+	}
+	resp, err := hq.admin.ApplySettings(t.Context(), request)
+	must(t, err)
+	must(t, checkContains(fmt.Sprint(resp.GetWarnings()), "Group shop: pull.login closes nothing"))
+	hq.requireProblem(cause.LoginIgnored, view.SeverityAdvice, "shop")
 }

@@ -49,6 +49,8 @@ type Robot struct {
 	// ExpiresAt is in seconds since 1970; -1: never.
 	ExpiresAt   int64        `json:"expires_at,omitempty"`
 	Permissions []Permission `json:"permissions"`
+	// Updated is when the account or its secret was last changed. Harbor sets it.
+	Updated time.Time `json:"update_time,omitzero"`
 }
 
 // Usable reports whether the account may log in.

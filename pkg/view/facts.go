@@ -50,12 +50,16 @@ func (g Group) facts() problem.Group {
 		Path: g.Group, Parent: g.Parent, Answers: g.Answers, State: states.Site(g.State), LagSeconds: g.LagSeconds,
 		Reason: g.Sentences.Reason.Message(g.Reason), LastContact: g.LastContact, DetachedSince: g.DetachedSince,
 		OpenProjects: g.OpenProjects, NoFallback: g.NoFallback,
+		IgnoredLogins: g.IgnoredLogins, UnlistedProjects: g.UnlistedProjects,
 	}
 	for _, m := range g.Members {
 		f.Sites = append(f.Sites, m.facts())
 	}
 	for _, p := range g.MixedProjects {
 		f.MixedProjects = append(f.MixedProjects, problem.MixedProject(p))
+	}
+	for _, r := range g.Robots {
+		f.Robots = append(f.Robots, problem.Robot(r))
 	}
 	for _, lost := range g.LostTags {
 		f.LostTags = append(f.LostTags, problem.LostTags(lost))

@@ -23,6 +23,8 @@ type HarborSetup struct {
 	Webhook *HarborWebhook `json:"webhook,omitempty"`
 	// PullAccounts are the robots that stand for pull accounts.
 	PullAccounts []HarborPullAccount `json:"pullAccounts,omitempty"`
+	// WantedPullAccounts are the accounts that should and can have a robot in this Harbor.
+	WantedPullAccounts []string `json:"wantedPullAccounts,omitempty"`
 	// Config is the agent's configuration file, and Settings are the lines that it needs; empty: none.
 	Config   string `json:"config"`
 	Settings string `json:"settings,omitempty"`

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -19,7 +20,7 @@ type PullAccounts struct {
 	// Revoked are the names of the accounts that were revoked.
 	Revoked []string `json:"revoked"`
 	// Behind are the sites that have not confirmed the current accounts and rules. A site with a Harbor is behind while a
-	// robot there may pull more than its account allows.
+	// robot there differs from its account.
 	Behind []string `json:"behind"`
 }
 
@@ -77,7 +78,7 @@ func (d PullAccounts) Text(s Style) string {
 	if len(d.Behind) > 0 {
 		text += "\nThese sites have not confirmed the latest change, and may still use older accounts and rules: " +
 			Clean(phrase.List(d.Behind, maxNamedSites)) + "\n" +
-			"A Harbor does not follow by itself. At a site with one, 'fanoutctl doctor' says what to do.\n"
+			"A Harbor does not follow by itself. 'fanoutctl status' says what each one needs.\n"
 	}
 	return text
 }
@@ -118,4 +119,23 @@ func (d ChangedPullAccount) Summary() string {
 	}
 	return Clean(d.Name + " may pull " + strings.Join(a.Repositories, ", ") + " at " + strings.Join(a.Groups, ", ") +
 		", with " + phrase.Count(len(a.Secrets), "secret") + ".")
+}
+
+// robot is the document of problem.Robot.
+type robot struct {
+	Site    string             `json:"site"`
+	Account string             `json:"account,omitempty"`
+	State   problem.RobotState `json:"state"`
+	Project string             `json:"project,omitempty"`
+	ByHand  bool               `json:"byHand,omitempty"`
+}
+
+func robotsOf(g *adminv1.TreeGroup) (robots []robot) {
+	for _, m := range g.GetMembers() {
+		for _, r := range m.GetRobots() {
+			robots = append(robots, robot{Site: m.GetSite(), Account: r.GetAccount(), State: problem.RobotState(r.GetState()),
+				Project: r.GetProject(), ByHand: r.GetByHand()})
+		}
+	}
+	return robots
 }

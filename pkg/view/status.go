@@ -169,7 +169,7 @@ func (d Status) item(alike []Problem) statusItem {
 		}
 		return item
 	}
-	if first.Cause == cause.PrivateOpen {
+	if first.Cause == cause.PrivateOpen || first.Cause == cause.LoginIgnored {
 		item.About, item.Summary = first.Affected, first.Summary+"; "+first.Fix
 		item.Command = d.command("tree") + " -o yaml"
 		return item
@@ -202,6 +202,7 @@ func (d Status) item(alike []Problem) statusItem {
 // shownWithFix are the causes whose fix the status includes.
 var shownWithFix = []string{
 	cause.VisibilityDiffers, cause.TagsLost, cause.RootKeyOnline,
+	cause.RobotDiffers, cause.RobotNotVerified, cause.TooManyPublicProjects,
 	cause.DataLost, cause.FoundEmpty, cause.RestoreUnfinished, cause.Replaced, cause.PolicyLost, cause.NewerThanBackup,
 }
 

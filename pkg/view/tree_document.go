@@ -61,6 +61,12 @@ type Group struct {
 	// MixedProjects and LostTags are differences between the registries of headquarters.
 	MixedProjects []mixedProject `json:"mixedProjects,omitempty"`
 	LostTags      []lostTags     `json:"lostTags,omitempty"`
+	// Robots are the differences between the group's Harbors and the pull accounts.
+	Robots []robot `json:"robots,omitempty"`
+	// IgnoredLogins are the Group documents whose pull.login an earlier list hides from the group.
+	IgnoredLogins []string `json:"ignoredLogins,omitempty"`
+	// UnlistedProjects are public at headquarters, but need a login, because there are too many.
+	UnlistedProjects []string `json:"unlistedProjects,omitempty"`
 	// Sentences are the texts above, for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
 
@@ -189,6 +195,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 			EtaSeconds: finite(g.GetEtaSeconds()), DetachedSince: moment(g.GetDetachedSince()),
 			Answers: g.GetAnswers(), DisplayName: g.GetDisplayName(), Sentences: groupSentences(g),
 			OpenProjects: g.GetOpenProjects(), MixedProjects: mixedProjectsOf(g), LostTags: lostTagsOf(g),
+			Robots: robotsOf(g), IgnoredLogins: g.GetIgnoredLogins(), UnlistedProjects: g.GetUnlistedProjects(),
 			NoFallback: g.GetNoFallback(),
 		}
 		if doc.Labels == nil {

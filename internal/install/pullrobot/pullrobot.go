@@ -1,7 +1,11 @@
 // Package pullrobot decides which robots of a Harbor stand for pull accounts, and what they may pull. It is pure.
 //
-// Only an administrator of Harbor can change a robot. So "harbor setup" changes them, and the agent only reports those
-// that may pull too much. Both judge with this package, so that the command ends what the agent reports.
+// Only an administrator of Harbor can change a robot. So "harbor setup" changes them, and the agent only reports how they
+// differ. Both judge with Compare, so that the command ends what the agent reports.
+//
+// Harbor never shows a secret. So the command checks one against the account, and records in the robot's description which
+// secret it was. That description is the only durable state. A robot that the command has created is marked, and belongs
+// to it. A robot that was made by hand at headquarters is the original of its account, and keeps its rights.
 package pullrobot
 
 import (
@@ -10,6 +14,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -50,8 +56,35 @@ func MarkOf(r *harbor.Robot) (Mark, bool) {
 	return Mark{Group: group, Secret: secret}, true
 }
 
-// HasSecretOf reports whether the robot's secret is still one of an account.
-func (m Mark) HasSecretOf(a *catalogv1.PullAccount) bool { return !m.Secret.Before(oldestSecret(a)) }
+// recordStart and "]" enclose the time of the secret, at the end of the description of a robot that was made by hand.
+const recordStart = "[fanout: has the pull account's secret of "
+
+// RecordedSecret returns when headquarters got the secret that "harbor setup" has last seen in a robot, or the zero time.
+func RecordedSecret(r *harbor.Robot) time.Time {
+	if mark, marked := MarkOf(r); marked {
+		return mark.Secret
+	}
+	_, secret := cutRecord(r.Description)
+	return secret
+}
+
+// WithRecord returns the description of a robot that was made by hand, with the time of its secret.
+func WithRecord(description string, secret time.Time) string {
+	own, _ := cutRecord(description)
+	return strings.TrimSpace(own + " " + recordStart + secret.UTC().Format(time.RFC3339Nano) + "]")
+}
+
+func cutRecord(description string) (own string, secret time.Time) {
+	before, rest, _ := strings.Cut(description, recordStart)
+	stamp, after, _ := strings.Cut(rest, "]")
+	secret, _ = time.Parse(time.RFC3339Nano, stamp) // zero if there is none
+	return strings.TrimSpace(before) + after, secret
+}
+
+// hasSecret reports whether an account still has the secret that was created at a time.
+func hasSecret(a *catalogv1.PullAccount, created time.Time) bool {
+	return slices.ContainsFunc(a.GetSecrets(), func(s *catalogv1.PullSecret) bool { return s.GetCreatedAt().AsTime().Equal(created) })
+}
 
 func oldestSecret(a *catalogv1.PullAccount) time.Time {
 	if len(a.GetSecrets()) == 0 {
@@ -66,7 +99,14 @@ type Site struct {
 	// Accounts are those of the whole tree, and Revoked are the names of those that have ended.
 	Accounts []*catalogv1.PullAccount
 	Revoked  []string
-	Layout   Layout
+	// RevokedUntil says for each account with revoked secrets until when those were created.
+	RevokedUntil map[string]*timestamppb.Timestamp
+	Layout       Layout
+}
+
+// SiteOf returns what a site of a group knows from a table, without its Layout.
+func SiteOf(t pull.Table, group string) Site {
+	return Site{Group: group, Accounts: t.Accounts, Revoked: t.Revoked(), RevokedUntil: t.RevokedUntil()}
 }
 
 // Account returns the account with a name, or nil.
@@ -101,20 +141,24 @@ func (s Site) Ended(r *harbor.Robot) string {
 		return "its pull account is not valid at " + s.Group
 	case mark.Secret.IsZero():
 		return "it has not got its secret"
-	case !mark.HasSecretOf(account):
+	case !hasSecret(account, mark.Secret):
 		return "its secret is revoked"
 	}
 	return ""
 }
 
-// TooWide reports whether a marked robot may do more than its account.
+// TooWide reports whether a robot may do more than its account. One that was made by hand may also list and read.
 func (s Site) TooWide(r *harbor.Robot) bool {
 	account := s.Account(r.Name)
-	if _, marked := MarkOf(r); !marked || account == nil {
-		return false
+	projects, onlyPulls := r.Pulls()
+	if slices.ContainsFunc(projects, func(p string) bool { return !s.Layout.Allows(account, p) }) {
+		return true
 	}
-	projects, only := r.Pulls()
-	return !only || slices.ContainsFunc(projects, func(p string) bool { return !s.Layout.Allows(account, p) })
+	if _, marked := MarkOf(r); marked {
+		return !onlyPulls
+	}
+	writes := func(a harbor.Access) bool { return a.Action != "pull" && a.Action != "list" && a.Action != "read" }
+	return slices.ContainsFunc(r.Permissions, func(p harbor.Permission) bool { return slices.ContainsFunc(p.Access, writes) })
 }
 
 // Checksum covers all about the accounts that can end or narrow a robot. It is 0 if there is nothing. The groups above

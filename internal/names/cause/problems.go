@@ -24,5 +24,9 @@ const (
 	SettingsFaulty             = "settings-faulty"
 	SigningKeyExpires          = "signing-key-expires"
 	TagsLost                   = "tags-lost"
+	RobotDiffers               = "robot-differs"
+	RobotNotVerified           = "robot-not-verified"
+	LoginIgnored               = "login-ignored"
+	TooManyPublicProjects      = "too-many-public-projects"
 	VisibilityDiffers          = "visibility-differs"
 )

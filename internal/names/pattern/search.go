@@ -91,6 +91,16 @@ func (l *List) Add(pattern string, owner int) {
 	}
 }
 
+// Covers reports whether some patterns are known to match all repositories that others match.
+func Covers(patterns, others []string) bool {
+	others = slices.DeleteFunc(slices.Clone(others), func(p string) bool { return slices.Contains(patterns, p) })
+	var list List
+	for _, p := range patterns {
+		list.Add(p, 0)
+	}
+	return !slices.ContainsFunc(others, func(p string) bool { return list.Hiders(p) == nil })
+}
+
 // Hiders returns the owners that take repositories from a pattern, sorted, if together they take all of them.
 // It returns nil if a repository is left, or if the patterns are too complex to tell.
 func (l *List) Hiders(pattern string) []int {

@@ -57,6 +57,10 @@ type Group struct {
 	OpenProjects  []string // private at headquarters, but served here without a login
 	MixedProjects []MixedProject
 	LostTags      []LostTags
+
+	Robots           []Robot  // those of each site, the worst first
+	IgnoredLogins    []string // the documents whose pull.login an earlier one hides
+	UnlistedProjects []string // public, but beyond the limit of such projects
 }
 
 // MixedProject is private in one Harbor of headquarters, and public in another.

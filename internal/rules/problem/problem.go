@@ -12,8 +12,6 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
-	"github.com/fanout-io/fanout/internal/names/grouppath"
-	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
@@ -80,44 +78,13 @@ func List(f Facts) []Problem {
 	for _, g := range f.Groups {
 		l.addMixedProjects(g)
 		l.addLostTags(g)
+		l.addRobots(g)
+		l.addUnlistedProjects(g)
 		l.addSafekeeping(f, g)
 	}
 	l.addOpenProjects(f)
+	l.addIgnoredLogins(f)
 	return l.all
-}
-
-// maxNamedProjects bounds the projects in a summary. The command tree lists all of them.
-const maxNamedProjects = 10
-
-// addOpenProjects adds one problem for all private projects that are open somewhere. It is only advice, since a tree that
-// follows the manual has it, and an upgrade must not change the exit code of status.
-func (l *list) addOpenProjects(f Facts) {
-	var projects, groups []string
-	var byHand, bySettings *sentence.Sentence
-	for _, g := range f.Groups {
-		if len(g.OpenProjects) == 0 {
-			continue
-		}
-		projects, groups = append(projects, g.OpenProjects...), append(groups, g.Path)
-		hasEmbedded := slices.ContainsFunc(g.Sites, func(s Site) bool { return s.Embedded })
-		if grouppath.Parent(g.Path) == "" && !hasEmbedded { // no agent changes a project of headquarters
-			byHand = sentence.New("fix-private-open-headquarters", "make %s private in each Harbor of headquarters",
-				sentence.List(g.OpenProjects, maxNamedProjects))
-			continue
-		}
-		bySettings = sentence.New("fix-private-open", "create a pull account, and set pull: {private: login} in a Group document; "+
-			"at a Harbor below headquarters, also run fanoutctl harbor setup --follow-private; "+
-			"if this is meant, set pull: {private: open}")
-	}
-	if len(groups) == 0 {
-		return
-	}
-	slices.Sort(projects)
-	named := phrase.List(slices.Compact(projects), maxNamedProjects)
-	p := Problem{Cause: cause.PrivateOpen, Severity: Advice, Affected: groups, Args: map[string]string{"projects": named},
-		Summary: sentence.Quote("private projects can be pulled without a login: " + named)}
-	p.Fix = sentence.Join(byHand, bySettings)
-	l.add(p)
 }
 
 // list has each problem once.

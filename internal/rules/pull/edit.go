@@ -26,6 +26,7 @@ const (
 	Update = "update"
 	Rotate = "rotate" // adds a second secret
 	Finish = "finish" // revokes the older of two secrets
+	Abort  = "abort"  // withdraws the newer one
 	Revoke = "revoke"
 )
 
@@ -65,11 +66,13 @@ func (e Edit) Apply(t Table) (*catalogv1.Change, error) {
 			"update', or give it a new secret with 'fanoutctl pull-account rotate'", name)
 	case verb == Rotate && len(account.GetSecrets()) > 1:
 		return nil, status.Errorf(codes.FailedPrecondition, "%s has two secrets; when no client uses the older one any more, "+
-			"end it with 'fanoutctl pull-account rotate --finish'", name)
-	case verb == Finish && len(account.GetSecrets()) == 1:
+			"end it with 'fanoutctl pull-account rotate --finish'; if the newer one is lost, withdraw it with --abort", name)
+	case (verb == Finish || verb == Abort) && len(account.GetSecrets()) == 1:
 		return nil, nil
 	case verb == Finish:
 		return e.revocation(account.GetSecrets()[0].GetCreatedAt().AsTime()), nil
+	case verb == Abort: // a revocation would also end the older secret
+		account.Secrets = account.Secrets[:1]
 	case verb == Revoke:
 		return e.revocation(e.nextTime(t)), nil
 	}
@@ -81,7 +84,7 @@ func (e Edit) check() error {
 	invalid := func(format string, args ...any) error { return status.Errorf(codes.InvalidArgument, format, args...) }
 	req := e.Request
 	switch verb := req.GetVerb(); {
-	case !slices.Contains([]string{Create, Update, Rotate, Finish, Revoke}, verb):
+	case !slices.Contains([]string{Create, Update, Rotate, Finish, Abort, Revoke}, verb):
 		return invalid("%.40q is not a change of a pull account", verb)
 	case !validName.MatchString(req.GetName()):
 		return invalid("%.140q is not a name for an account; use up to 128 letters, digits and the characters . _ - + $ @ #, "+
@@ -168,10 +171,21 @@ func (e Edit) store(t Table, account *catalogv1.PullAccount) (*catalogv1.Change,
 	} else {
 		t.Accounts = slices.Insert(t.Accounts, i, account)
 	}
-	accountsOnly, _ := t.WithProjects(nil)
-	if size := proto.Size(accountsOnly.Change()); size > maxAccountBytes {
+	if size := t.accountBytes(); size > maxAccountBytes {
 		return nil, status.Errorf(codes.InvalidArgument, "%d pull accounts take %d bytes, and at most %d are kept; revoke some, "+
 			"or select groups and repositories by fewer patterns", len(t.Accounts), size, maxAccountBytes)
 	}
 	return t.Change(), nil
+}
+
+// accountBytes returns the size of the accounts with one secret each. Second secrets do not count, since all accounts may
+// need one at once after a leak.
+func (t Table) accountBytes() int {
+	counted := Table{hashes: t.hashes}
+	for _, a := range t.Accounts {
+		a = proto.CloneOf(a)
+		a.Secrets = a.Secrets[:1]
+		counted.Accounts = append(counted.Accounts, a)
+	}
+	return proto.Size(counted.Change())
 }

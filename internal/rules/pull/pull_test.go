@@ -83,6 +83,8 @@ func TestEdit_Secrets(t *testing.T) {
 			req  *request
 			want string
 		}{
+			{&request{Verb: pull.Rotate, Hash: hash("lost")}, "nodes lost"},
+			{&request{Verb: pull.Abort}, "nodes"},
 			{&request{Verb: pull.Rotate, Hash: hash("b")}, "nodes b"},
 			{&request{Verb: pull.Finish}, "b"},
 			{&request{Verb: pull.Update, Groups: []string{"hq/hn/**"}}, ""},
@@ -141,6 +143,9 @@ func TestEdit_Bounded(t *testing.T) {
 		if err != nil {
 			if i < 300 || !strings.Contains(err.Error(), "revoke some") {
 				t.Errorf("account %d: %v", i, err)
+			}
+			for j := range 10 { // second secrets do not count
+				h.edit(&request{Verb: pull.Rotate, Name: fmt.Sprintf("robot$shenzhen-%d", j), Hash: hash(fmt.Sprint("new", j))})
 			}
 			return
 		}
@@ -226,5 +231,25 @@ func TestLosesLogins(t *testing.T) {
 	}
 	if pull.LosesLogins(table("a", "pay/**"), table("b", "pay/**")) || pull.LosesLogins(table("a"), nil) {
 		t.Error("a loss is reported although the same logins are required")
+	}
+}
+
+func TestIgnoredLogins(t *testing.T) {
+	for lists, want := range map[string]string{
+		"payroll/**|shop/**":                    "1",
+		"shop/web|shop/**|shop/web":             "1",
+		"**|shop/**":                            "",
+		"payroll/** shop/**|{shop,payroll}/web": "",
+		"|shop/**":                              "", // an exemption
+		"shop/**|":                              "",
+	} {
+		all := &catalogv1.GroupConfigs{}
+		for i, list := range strings.Split(lists, "|") {
+			all.Configs = append(all.Configs, &catalogv1.GroupConfig{Name: fmt.Sprint(i), Groups: []string{"hq/**"},
+				Pull: &catalogv1.PullRules{Login: &catalogv1.Patterns{Patterns: strings.Fields(list)}}})
+		}
+		if _, got := pull.IgnoredLogins(all, "hq/gd"); strings.Join(got, " ") != want {
+			t.Errorf("%s: got %v, want %s", lists, got, want)
+		}
 	}
 }

@@ -24,6 +24,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/pattern"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -49,6 +50,25 @@ func Setting(all *catalogv1.GroupConfigs, group string) *catalogv1.PullRules {
 		}
 	}
 	return s
+}
+
+// IgnoredLogins returns the documents that require a login at a group for repositories that an earlier list leaves open.
+// first is the document with that list. An empty list exempts the group on purpose, so it does not count.
+func IgnoredLogins(all *catalogv1.GroupConfigs, group string) (first string, ignored []string) {
+	var used []string
+	for _, c := range all.GetConfigs() {
+		login := c.GetPull().GetLogin()
+		if login == nil || !catalog.MatchPatterns(c.GetGroups(), nil, group) {
+			continue
+		}
+		switch {
+		case first == "":
+			first, used = c.GetName(), login.GetPatterns()
+		case len(used) > 0 && !pattern.Covers(used, login.GetPatterns()):
+			ignored = append(ignored, c.GetName())
+		}
+	}
+	return first, ignored
 }
 
 // Closes reports whether a setting requires a login for some repository.
@@ -143,6 +163,15 @@ func (r Rules) NeedsLogin(repository string) bool {
 	_, listed := slices.BinarySearch(r.PublicProjects, project)
 	public := inProject && listed
 	return r.Private && !public || r.AlwaysNeedsLogin(repository)
+}
+
+// ClosesProject reports whether some repositories of a project need a login, including later ones.
+func (r Rules) ClosesProject(project string) bool {
+	reachesProject := func(p string) bool {
+		return slices.ContainsFunc(pattern.Alternatives(p), func(one string) bool { return pattern.Overlap(one, project+"/**") })
+	}
+	isPrivate := r.Private && !slices.Contains(r.PublicProjects, project)
+	return isPrivate || slices.ContainsFunc(r.Login, reachesProject)
 }
 
 // AlwaysNeedsLogin reports whether a repository needs a login even if its project is public.

@@ -7,7 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/crypto/bcrypt"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
@@ -92,6 +94,31 @@ func (t Table) Revoked() (names []string) {
 	}
 	slices.Sort(names)
 	return names
+}
+
+// RevokedUntil returns for each account with revoked secrets the time until which those were created.
+func (t Table) RevokedUntil() map[string]*timestamppb.Timestamp {
+	until := map[string]*timestamppb.Timestamp{}
+	for name, at := range t.revoked {
+		until[name] = timestamppb.New(at)
+	}
+	return until
+}
+
+// FindSecret returns the newest valid secret of an account that equals a text, or nil. checked is false if the table lacks
+// the account's hashes.
+func (t Table) FindSecret(name, text string) (_ *catalogv1.PullSecret, checked bool) {
+	account := t.Account(name)
+	hashes := t.hashesOf(account)
+	if len(hashes) != len(account.GetSecrets()) {
+		return nil, false
+	}
+	for i, hash := range slices.Backward(hashes) {
+		if bcrypt.CompareHashAndPassword(hash, []byte(text)) == nil {
+			return account.GetSecrets()[i], true
+		}
+	}
+	return nil, true
 }
 
 // IsRevocation reports whether a revocation is about a pull account.

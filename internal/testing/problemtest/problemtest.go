@@ -167,6 +167,18 @@ var samples = map[string]sample{
 	"private-open": {"payroll", "私有项目", "payroll; make payroll private in each Harbor", func(f *Facts, _ *adminv1.TreeMember) {
 		f.Tree.Groups[0].OpenProjects = []string{"payroll"}
 	}},
+	"robot-differs": {"lacks a robot", "机器人账户", "--pull-account", func(_ *Facts, m *adminv1.TreeMember) {
+		m.Robots = []*treev1.RobotDifference{{Account: "robot$ci", State: "missing"}}
+	}},
+	"robot-not-verified": {"not verified", "未经核对", "--pull-account", func(_ *Facts, m *adminv1.TreeMember) {
+		m.Robots = []*treev1.RobotDifference{{Account: "robot$ci", State: "secret-not-verified"}}
+	}},
+	"login-ignored": {"has no effect", "未生效", "its first list", func(f *Facts, _ *adminv1.TreeMember) {
+		f.Tree.Groups[0].IgnoredLogins = []string{"shop"}
+	}},
+	"too-many-public-projects": {"too many public", "公开项目过多", "make unused projects private", func(f *Facts, _ *adminv1.TreeMember) {
+		f.Tree.Groups[0].UnlistedProjects = []string{"shop"}
+	}},
 	"visibility-differs": {"private at hq-a", "在 hq-a 是私有的", "make shop private at hq-b", func(f *Facts, _ *adminv1.TreeMember) {
 		f.Tree.Groups[0].MixedProjects = []*adminv1.MixedProject{
 			{Project: "shop", PrivateAt: []string{"hq-a"}, PublicAt: []string{"hq-b"}},

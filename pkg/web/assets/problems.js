@@ -31,6 +31,10 @@ const zh = {
   "rollout-approval": "上线单等待审批",
   "rollout-canary": "上线单等待至少一个分组完成验证",
   "rollout-paused": "上线单已暂停",
+  "login-ignored": "部分登录要求未生效",
+  "robot-differs": "Harbor 机器人账户与拉取账号不一致",
+  "robot-not-verified": "Harbor 机器人账户未经核对",
+  "too-many-public-projects": "公开项目过多，其中一部分需要登录",
   "root-key-online": "root.key 仍在 Agent 所在的机器上",
   "settings-faulty": "部分配置无法按预期生效：请修正",
   "signing-key-expires": "签名密钥的有效期至 {end}",
@@ -44,7 +48,10 @@ const zh = {
 const silences = ["unreachable", "not-heard-of"];
 
 // The sentences of these causes name more than the table does.
-const detailed = ["rollback-still-runs", "tags-lost", "visibility-differs"];
+const detailed = [
+  "login-ignored", "robot-differs", "robot-not-verified", "rollback-still-runs", "tags-lost", "too-many-public-projects",
+  "visibility-differs",
+];
 
 /**
  * problemWords returns the summary and the fix.

@@ -19,17 +19,16 @@ import (
 type Fabric interface {
 	// Expected reports whether an agent is likely to answer. Otherwise it is asked only if the setup needs the answer.
 	Expected() bool
-	PullAccounts(ctx context.Context) (*adminv1.PullAccountsResponse, error)
+	PullAccounts(ctx context.Context, req *adminv1.PullAccountsRequest) (*adminv1.PullAccountsResponse, error)
 	// Repositories returns those that have images.
 	Repositories(ctx context.Context) ([]string, error)
 }
 
 // pulls is what a setup knows about pull accounts.
 type pulls struct {
-	robots   []harbor.Robot // of the system, and of all projects
-	projects []string
-	site     *pullrobot.Site // nil: the agent was not asked, or gave no answer
-	wanted   []wantedRobot
+	harbor pullrobot.Harbor // with the robots of the system, and of all projects
+	site   *pullrobot.Site  // nil: the agent was not asked, or gave no answer
+	wanted []wantedRobot
 }
 
 // Socket returns the socket that the agent's configuration names, or "" if there is no configuration.
@@ -61,7 +60,7 @@ func (s *Setup) readPulls(ctx context.Context, fabric Fabric) error {
 			"  The agent gave no answer: %s", view.Clean(strings.Join(marked, ", ")), view.Clean(err.Error()))
 	}
 	for _, a := range s.opts.PullAccounts {
-		w, err := s.planRobot(ctx, a)
+		w, err := s.planRobot(ctx, fabric, a)
 		if err != nil {
 			return err
 		}
@@ -75,24 +74,24 @@ func (s *Setup) readRobots(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	projects, err := s.harbor.Projects(ctx)
+	projects, err := s.harbor.ProjectDetails(ctx)
 	if err != nil {
 		return err
 	}
 	for _, p := range projects {
-		more, err := s.harbor.ProjectRobots(ctx, p)
+		more, err := s.harbor.ProjectRobots(ctx, p.Project)
 		if err != nil {
 			return err
 		}
-		robots, s.pulls.projects = append(robots, more...), append(s.pulls.projects, p.Name)
+		robots = append(robots, more...)
 	}
-	s.pulls.robots = robots
+	s.pulls.harbor = pullrobot.Harbor{Prefix: s.prefix, Robots: robots, Projects: projects}
 	return nil
 }
 
 // markedRobots returns the names of the robots that an earlier run has set up for pull accounts.
 func (s *Setup) markedRobots() (names []string) {
-	for _, r := range s.pulls.robots {
+	for _, r := range s.pulls.harbor.Robots {
 		if _, marked := pullrobot.MarkOf(&r); marked {
 			names = append(names, r.Name)
 		}
@@ -102,11 +101,13 @@ func (s *Setup) markedRobots() (names []string) {
 
 // askAgent returns the pull accounts. The configuration decides the group, since any agent knows all accounts.
 func (s *Setup) askAgent(ctx context.Context, fabric Fabric) (*pullrobot.Site, error) {
-	answer, err := fabric.PullAccounts(ctx)
+	answer, err := fabric.PullAccounts(ctx, &adminv1.PullAccountsRequest{})
 	if err != nil {
 		return nil, err
 	}
-	site := &pullrobot.Site{Group: answer.GetGroup(), Accounts: answer.GetAccounts(), Revoked: answer.GetRevoked()}
+	site := &pullrobot.Site{
+		Group: answer.GetGroup(), Accounts: answer.GetAccounts(), Revoked: answer.GetRevoked(), RevokedUntil: answer.GetRevokedUntil(),
+	}
 	if s.agent.configured() {
 		site.Group = s.agent.config.Group
 	}
@@ -137,7 +138,7 @@ func (s *Setup) setUpPulls(ctx context.Context) error {
 		return nil
 	}
 	var errs []error // one robot must not keep another from being ended
-	for _, r := range s.pulls.robots {
+	for _, r := range s.pulls.harbor.Robots {
 		if !slices.ContainsFunc(s.pulls.wanted, func(w wantedRobot) bool { return w.Name == r.Name }) {
 			errs = append(errs, s.restrictRobot(ctx, &r))
 		}
@@ -145,19 +146,42 @@ func (s *Setup) setUpPulls(ctx context.Context) error {
 	for _, w := range s.pulls.wanted {
 		errs = append(errs, s.setUpRobot(ctx, w))
 	}
-	return errors.Join(errs...)
+	s.doc.WantedPullAccounts = s.pulls.site.Wanted(s.pulls.harbor)
+	return errors.Join(append(errs, s.noteDifferences(ctx))...)
 }
 
-// restrictRobot takes from a marked robot what its account does not allow. It never adds anything.
+// noteDifferences names the robots that still differ from their accounts.
+func (s *Setup) noteDifferences(ctx context.Context) error {
+	var changed []string
+	for _, a := range s.doc.PullAccounts {
+		if a.Change != string(harbor.Unchanged) {
+			changed = append(changed, a.Name)
+		}
+	}
+	if len(changed) > 0 && !s.opts.DryRun {
+		if err := s.readRobots(ctx); err != nil {
+			return fmt.Errorf("reading the robots again: %w", err)
+		}
+	}
+	for _, r := range s.pulls.site.Compare(s.pulls.harbor) {
+		wouldChange := s.opts.DryRun && slices.Contains(changed, r.Account)
+		if !wouldChange && r.Account != s.agent.username {
+			fix := r.Fix("fanoutctl harbor setup --url " + s.want.url)
+			s.note("Warning: %s.\n  Fix: %s", view.Clean(r.Summary().GetText()), view.Clean(fix.GetText()))
+		}
+	}
+	return nil
+}
+
+// restrictRobot takes from a robot what its account does not allow. It never adds anything.
 func (s *Setup) restrictRobot(ctx context.Context, r *harbor.Robot) error {
 	site := s.pulls.site
 	mark, marked := pullrobot.MarkOf(r)
 	account, ended := site.Account(r.Name), site.Ended(r)
 	switch {
 	case !marked:
-		if ended != "" && r.Usable() && !s.isAgent(r) {
-			s.note("Warning: %s still works, although %s. This command has not created it.\n"+
-				"  Fix: disable or delete it in Harbor.", view.Clean(r.Name), ended)
+		if wasNamed := !pullrobot.RecordedSecret(r).IsZero(); wasNamed && ended != "" && r.Usable() {
+			return s.disableRobot(ctx, r, ended)
 		}
 		return nil
 	case mark.Group != site.Group && !s.agent.here:
@@ -176,7 +200,7 @@ func (s *Setup) restrictRobot(ctx context.Context, r *harbor.Robot) error {
 		return nil
 	}
 	if slices.Contains(projects, harbor.AllProjects) && !site.Layout.Allows(account, harbor.AllProjects) {
-		projects = slices.Sorted(slices.Values(s.pulls.projects))
+		projects = s.pulls.harbor.ProjectNames()
 	}
 	projects = slices.DeleteFunc(projects, func(p string) bool { return !site.Layout.Allows(account, p) })
 	if len(projects) == 0 {
@@ -199,6 +223,18 @@ func (s *Setup) deleteRobot(ctx context.Context, r *harbor.Robot, why string) er
 		}
 	}
 	s.listRobot(r.Name, harbor.Removed, nil, why)
+	return nil
+}
+
+// disableRobot ends a robot that was made by hand. Its maker can enable it again.
+func (s *Setup) disableRobot(ctx context.Context, r *harbor.Robot, why string) error {
+	if !s.opts.DryRun {
+		r.Disable = true
+		if err := s.harbor.StoreRobot(ctx, r); err != nil {
+			return fmt.Errorf("disabling %s: %w", r.Name, err)
+		}
+	}
+	s.listRobot(r.Name, harbor.Updated, nil, "it is disabled, because "+why)
 	return nil
 }
 

@@ -3,14 +3,15 @@ package harborsetup
 import (
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/advice"
 	"github.com/fanout-io/fanout/internal/install/pullrobot"
 	"github.com/fanout-io/fanout/internal/rules/pull"
 	"github.com/fanout-io/fanout/pkg/harbor"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
@@ -20,18 +21,16 @@ type PullAccount struct{ Name, Secret string }
 // wantedRobot is the robot that a pull account should have.
 type wantedRobot struct {
 	PullAccount
-	account   *catalogv1.PullAccount
-	robot     *harbor.Robot // nil: it does not exist
-	hasSecret bool          // it logs in with the secret already
-	leave     bool          // it is not fanout's, and stays as it is
+	account     *catalogv1.PullAccount
+	robot       *harbor.Robot // nil: it does not exist
+	hasSecret   bool          // it logs in with the secret already
+	keepsRights bool          // it was made by hand, and the setup does not take it over
+	created     time.Time     // when headquarters got the secret; zero: the agent can't check secrets
 
 	short     string // the name without Harbor's prefix and the project
 	ofProject bool
 	projects  []string
 }
-
-// robotName matches what follows Harbor's prefix. It captures the project, if there is one, and the name.
-var robotName = regexp.MustCompile(`^(?:([a-z0-9]+(?:[._-][a-z0-9]+)*)\+)?([a-z0-9]+(?:[._-][a-z0-9]+)*)$`)
 
 // HarborAccepts reports whether Harbor takes a secret whose length is right. It needs a capital letter, a small
 // one and a digit.
@@ -41,19 +40,18 @@ func HarborAccepts(secret string) bool {
 }
 
 // planRobot returns the robot for an account, or says why it can't have one. It changes nothing.
-func (s *Setup) planRobot(ctx context.Context, a PullAccount) (w wantedRobot, err error) {
+func (s *Setup) planRobot(ctx context.Context, fabric Fabric, a PullAccount) (w wantedRobot, err error) {
 	site := s.pulls.site
-	w = wantedRobot{PullAccount: a, account: site.Account(a.Name)}
-	rest, hasPrefix := strings.CutPrefix(a.Name, s.prefix)
-	parts := robotName.FindStringSubmatch(rest)
+	w = wantedRobot{PullAccount: a, account: site.Account(a.Name), robot: s.pulls.harbor.Robot(a.Name)}
+	owner, short, validName := s.pulls.harbor.SplitName(a.Name)
 	switch {
 	case w.account == nil:
 		return w, &advice.Problem{What: "there is no pull account " + a.Name,
 			Hint: "To list the accounts, run: fanoutctl pull-account list\nPut a name with a dollar sign in single quotes."}
-	case !pull.ValidAt(w.account, site.Group):
+	case !pull.ValidAt(w.account, site.Group) && !site.IsOriginal(w.robot):
 		return w, &advice.Problem{What: fmt.Sprintf("the pull account %s is not valid at %s", a.Name, site.Group),
 			Hint: "At headquarters, add the group with 'fanoutctl pull-account update'."}
-	case !hasPrefix || parts == nil:
+	case !validName:
 		return w, &advice.Problem{What: a.Name + " can't be the name of a robot in this Harbor",
 			Hint: fmt.Sprintf("The name must begin with %s, and continue with small letters and digits, as in '%sclusters'.\n"+
 				"Create a pull account with such a name, or change \"Robot Name Prefix\" in Harbor's configuration, which "+
@@ -62,19 +60,36 @@ func (s *Setup) planRobot(ctx context.Context, a PullAccount) (w wantedRobot, er
 		return w, &advice.Problem{What: "Harbor does not accept the secret of " + a.Name,
 			Hint: "It needs a capital letter, a small letter and a digit. 'fanoutctl pull-account rotate' makes such a secret."}
 	}
-	if err := s.findRobot(ctx, &w); err != nil || w.leave {
+	if w.created, err = s.checkSecret(ctx, fabric, a); err != nil {
 		return w, err
 	}
-	w.short, w.ofProject = parts[2], parts[1] != ""
-	w.projects, err = s.projectsFor(w.account, parts[1])
+	if err := s.checkRobot(ctx, &w); err != nil || w.keepsRights {
+		return w, err
+	}
+	w.short, w.ofProject = short, owner != ""
+	w.projects, err = s.projectsFor(w.account, owner)
 	return w, err
 }
 
-// findRobot looks for a robot with the name of the account, and decides whether the setup may change it.
-func (s *Setup) findRobot(ctx context.Context, w *wantedRobot) (err error) {
-	if i := slices.IndexFunc(s.pulls.robots, func(r harbor.Robot) bool { return r.Name == w.Name }); i >= 0 {
-		w.robot = &s.pulls.robots[i]
+// checkSecret returns when headquarters got a secret of an account. It refuses one that the account does not have.
+func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, a PullAccount) (created time.Time, _ error) {
+	answer, err := fabric.PullAccounts(ctx, &adminv1.PullAccountsRequest{Account: a.Name, Secret: a.Secret})
+	switch {
+	case err != nil:
+		return created, fmt.Errorf("checking the secret of %s: %w", a.Name, err)
+	case !answer.GetSecretChecked():
+		s.note("Warning: the secret of %s is not verified, because the agent is too old or is of another group.", a.Name)
+		return created, nil
+	case answer.GetSecret() == nil:
+		return created, &advice.Problem{What: "the file has no valid secret of " + a.Name + ", so nothing was changed",
+			Hint: "Use the secret from the last 'fanoutctl pull-account create' or 'rotate'. This site learns of it only while " +
+				"its link is up.\nTo remove a robot with a revoked secret, run the command without --pull-account."}
 	}
+	return answer.GetSecret().GetCreatedAt().AsTime(), nil
+}
+
+// checkRobot decides what the setup may change of the robot that has the name of an account.
+func (s *Setup) checkRobot(ctx context.Context, w *wantedRobot) (err error) {
 	mayBeOwn := slices.Contains(s.agent.accountNames(s.opts.Robot, s.prefix), strings.TrimPrefix(w.Name, s.prefix))
 	if mayBeOwn || w.robot != nil && s.isAgent(w.robot) {
 		return &advice.Problem{What: w.Name + " is the name of an agent's account", Hint: "Create a pull account with another name."}
@@ -89,7 +104,8 @@ func (s *Setup) findRobot(ctx context.Context, w *wantedRobot) (err error) {
 	}
 	_, marked := pullrobot.MarkOf(w.robot)
 	knownBelowHeadquarters := s.agent.here && !s.agent.config.Headquarters()
-	if w.leave = !marked && !knownBelowHeadquarters; w.leave && !w.hasSecret {
+	w.keepsRights = !marked && !knownBelowHeadquarters
+	if w.keepsRights && !w.hasSecret && !s.mayReplaceSecret(w) {
 		return &advice.Problem{
 			What: w.Name + " exists in Harbor, and does not log in with this secret",
 			Hint: "The command has not created this robot, so it changes it only below headquarters, in the Harbor that the " +
@@ -98,16 +114,27 @@ func (s *Setup) findRobot(ctx context.Context, w *wantedRobot) (err error) {
 	return nil
 }
 
+// mayReplaceSecret reports whether a robot that was made by hand may get the secret of its account. That needs a sign that
+// they belong together, since a robot with the same name may serve something else.
+func (s *Setup) mayReplaceSecret(w *wantedRobot) bool {
+	if w.created.IsZero() || !w.robot.Usable() {
+		return false
+	}
+	wasNamed := !pullrobot.RecordedSecret(w.robot).IsZero()
+	wasRotated := len(w.account.GetSecrets()) > 1 || s.pulls.site.RevokedUntil[w.Name] != nil
+	return wasNamed || wasRotated && s.agent.here
+}
+
 // projectsFor returns the projects from which the robot of an account may pull. owner is its project, if it has one.
 func (s *Setup) projectsFor(a *catalogv1.PullAccount, owner string) ([]string, error) {
 	const again = "A project is created with its first image. Run the command again then."
-	layout := s.pulls.site.Layout
-	projects, missing, err := layout.Projects(a, s.pulls.projects)
+	layout, existing := s.pulls.site.Layout, s.pulls.harbor.ProjectNames()
+	projects, missing, err := layout.Projects(a, existing)
 	switch {
 	case err != nil:
 		return nil, &advice.Problem{What: err.Error(), Err: err, Hint: "The robot would get more than that. Give the account " +
 			"whole projects, as in 'shop/**', or create another account for this site."}
-	case owner != "" && !slices.Contains(s.pulls.projects, owner):
+	case owner != "" && !slices.Contains(existing, owner):
 		return nil, &advice.Problem{What: a.GetName() + " belongs to the project " + owner + ", which this Harbor lacks", Hint: again}
 	case owner != "" && !layout.Allows(a, owner):
 		return nil, &advice.Problem{What: a.GetName() + " belongs to the project " + owner + ", which the account may not pull",
@@ -127,26 +154,18 @@ func (s *Setup) projectsFor(a *catalogv1.PullAccount, owner string) ([]string, e
 
 // setUpRobot creates or corrects the robot of a pull account.
 func (s *Setup) setUpRobot(ctx context.Context, w wantedRobot) error {
-	if w.leave {
-		projects, _ := w.robot.Pulls()
-		s.listRobot(w.Name, harbor.Unchanged, projects, "it has this secret, and this command has not created it")
-		return nil
+	if w.keepsRights {
+		return s.setUpOriginal(ctx, w)
 	}
-	secrets := w.account.GetSecrets()
-	mark := pullrobot.Mark{Group: s.pulls.site.Group, Secret: secrets[len(secrets)-1].GetCreatedAt().AsTime()}
+	mark := pullrobot.Mark{Group: s.pulls.site.Group, Secret: w.secretToRecord()}
 	change, why := harbor.Created, ""
 	if r := w.robot; r != nil {
-		old, marked := pullrobot.MarkOf(r)
+		_, marked := pullrobot.MarkOf(r)
 		switch {
 		case !marked:
 			why = "it was made by hand, and now has only the rights and the secret of the pull account"
 		case !w.hasSecret:
 			why = "it has only the secret from the file now"
-		case old.HasSecretOf(w.account):
-			mark.Secret = old.Secret
-		default:
-			s.note("Warning: %s keeps its secret, although the account has a newer one. If the file has the revoked secret, "+
-				"run the command again with the new one.", w.Name)
 		}
 		projects, only := r.Pulls()
 		sameRights := only && slices.Equal(projects, w.projects)
@@ -162,6 +181,44 @@ func (s *Setup) setUpRobot(ctx context.Context, w wantedRobot) error {
 		}
 	}
 	s.listRobot(w.Name, change, w.projects, why)
+	return nil
+}
+
+// secretToRecord returns when headquarters got the secret. If the agent can't tell, a secret that is new to the robot
+// counts as the account's newest.
+func (w wantedRobot) secretToRecord() time.Time {
+	if !w.created.IsZero() {
+		return w.created
+	}
+	if w.hasSecret && !pullrobot.RecordedSecret(w.robot).IsZero() {
+		return pullrobot.RecordedSecret(w.robot)
+	}
+	secrets := w.account.GetSecrets()
+	return secrets[len(secrets)-1].GetCreatedAt().AsTime()
+}
+
+// setUpOriginal gives the account's secret to a robot that was made by hand, and records that. The record comes last, so
+// an interrupted run leaves the older one.
+func (s *Setup) setUpOriginal(ctx context.Context, w wantedRobot) error {
+	r := w.robot
+	projects, _ := r.Pulls()
+	nothingToRecord := w.created.IsZero() || pullrobot.RecordedSecret(r).Equal(w.created)
+	if w.hasSecret && nothingToRecord {
+		s.listRobot(w.Name, harbor.Unchanged, projects, "it has this secret, and this command has not created it")
+		return nil
+	}
+	if !s.opts.DryRun {
+		if !w.hasSecret {
+			if err := s.harbor.SetSecret(ctx, r, w.Secret); err != nil {
+				return fmt.Errorf("setting the secret of %s: %w", w.Name, err)
+			}
+		}
+		r.Description = pullrobot.WithRecord(r.Description, w.created)
+		if err := s.harbor.StoreRobot(ctx, r); err != nil {
+			return fmt.Errorf("recording the secret of %s: %w", w.Name, err)
+		}
+	}
+	s.listRobot(w.Name, harbor.Updated, projects, "it has this secret and keeps its rights, since this command has not created it")
 	return nil
 }
 

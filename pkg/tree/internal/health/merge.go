@@ -422,6 +422,12 @@ func dropInvalidLists(h *treev1.SiteHealth) {
 		func(p string) bool { return pattern.Syntax(p) != nil }) {
 		h.Pull = nil
 	}
+	if robots := h.GetPull().GetRobots(); len(robots) > maxNames || slices.ContainsFunc(robots,
+		func(r *treev1.RobotDifference) bool {
+			return !message.ValidText(r.GetAccount(), r.GetState(), r.GetProject())
+		}) {
+		h.Pull.Robots, h.Pull.RobotsCompared = nil, false
+	}
 	if len(h.GetPlatforms()) > maxNames || !message.ValidText(h.GetPlatforms()...) {
 		h.Platforms = nil
 	}

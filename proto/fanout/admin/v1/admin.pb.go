@@ -1290,9 +1290,13 @@ type TreeGroup struct {
 	// lost_tags are sorted by site. Only headquarters has them.
 	LostTags []*LostTags `protobuf:"bytes,181,rep,name=lost_tags,json=lostTags,proto3" json:"lost_tags,omitempty"`
 	// own_reason is reason without the part that is the reason of a member. Older agents do not send it.
-	OwnReason     *string `protobuf:"bytes,195,opt,name=own_reason,json=ownReason,proto3,oneof" json:"own_reason,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	OwnReason *string `protobuf:"bytes,195,opt,name=own_reason,json=ownReason,proto3,oneof" json:"own_reason,omitempty"`
+	// ignored_logins are the Group documents whose pull.login an earlier list hides from this group.
+	IgnoredLogins []string `protobuf:"bytes,270,rep,name=ignored_logins,json=ignoredLogins,proto3" json:"ignored_logins,omitempty"`
+	// unlisted_projects are public, but need a login, because the list of public projects is full. Only headquarters has them.
+	UnlistedProjects []string `protobuf:"bytes,271,rep,name=unlisted_projects,json=unlistedProjects,proto3" json:"unlisted_projects,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *TreeGroup) Reset() {
@@ -1512,6 +1516,20 @@ func (x *TreeGroup) GetOwnReason() string {
 		return *x.OwnReason
 	}
 	return ""
+}
+
+func (x *TreeGroup) GetIgnoredLogins() []string {
+	if x != nil {
+		return x.IgnoredLogins
+	}
+	return nil
+}
+
+func (x *TreeGroup) GetUnlistedProjects() []string {
+	if x != nil {
+		return x.UnlistedProjects
+	}
+	return nil
 }
 
 // MixedProject is a project that is private in one Harbor of headquarters, and public in another.
@@ -1743,7 +1761,9 @@ type TreeMember struct {
 	// catching_up is as in SiteHealth.
 	CatchingUp bool `protobuf:"varint,191,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
 	// standby means that the site is a standby of headquarters.
-	Standby       bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
+	Standby bool `protobuf:"varint,180,opt,name=standby,proto3" json:"standby,omitempty"`
+	// robots are the differences between the site's Harbor and the pull accounts.
+	Robots        []*v1.RobotDifference `protobuf:"bytes,221,rep,name=robots,proto3" json:"robots,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2070,6 +2090,13 @@ func (x *TreeMember) GetStandby() bool {
 		return x.Standby
 	}
 	return false
+}
+
+func (x *TreeMember) GetRobots() []*v1.RobotDifference {
+	if x != nil {
+		return x.Robots
+	}
+	return nil
 }
 
 // WhereRequest names one ref.
@@ -9540,7 +9567,11 @@ func (x *PreflightSite) GetMixedSeconds() float64 {
 type RegistryAuthorityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// site is its name. Empty asks for the authorities of the fabric.
-	Site          string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
+	Site string `protobuf:"bytes,1,opt,name=site,proto3" json:"site,omitempty"`
+	// projects are projects of headquarters from which the site's nodes pull without the secret of a pod.
+	Projects []string `protobuf:"bytes,2,rep,name=projects,proto3" json:"projects,omitempty"`
+	// pull_account is the name of the account with which they do that. It may be empty.
+	PullAccount   string `protobuf:"bytes,3,opt,name=pull_account,json=pullAccount,proto3" json:"pull_account,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9582,11 +9613,27 @@ func (x *RegistryAuthorityRequest) GetSite() string {
 	return ""
 }
 
+func (x *RegistryAuthorityRequest) GetProjects() []string {
+	if x != nil {
+		return x.Projects
+	}
+	return nil
+}
+
+func (x *RegistryAuthorityRequest) GetPullAccount() string {
+	if x != nil {
+		return x.PullAccount
+	}
+	return ""
+}
+
 // RegistryAuthorityResponse has certificates.
 type RegistryAuthorityResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// certificates of the authorities (DER). Empty: the agent knows of none, so clients use those of their system.
-	Certificates  [][]byte `protobuf:"bytes,1,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	Certificates [][]byte `protobuf:"bytes,1,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	// logins is absent if the agent is older.
+	Logins        *NodeLogins `protobuf:"bytes,2,opt,name=logins,proto3" json:"logins,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9628,6 +9675,68 @@ func (x *RegistryAuthorityResponse) GetCertificates() [][]byte {
 	return nil
 }
 
+func (x *RegistryAuthorityResponse) GetLogins() *NodeLogins {
+	if x != nil {
+		return x.Logins
+	}
+	return nil
+}
+
+// NodeLogins says what the nodes of a site need to pull from some projects.
+type NodeLogins struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// closed_projects are those of the request that are not known to be open to everybody.
+	ClosedProjects []string `protobuf:"bytes,1,rep,name=closed_projects,json=closedProjects,proto3" json:"closed_projects,omitempty"`
+	// account_repositories are the patterns of the account in the request. There are none if it is not valid at the site.
+	AccountRepositories []string `protobuf:"bytes,2,rep,name=account_repositories,json=accountRepositories,proto3" json:"account_repositories,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
+func (x *NodeLogins) Reset() {
+	*x = NodeLogins{}
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeLogins) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeLogins) ProtoMessage() {}
+
+func (x *NodeLogins) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeLogins.ProtoReflect.Descriptor instead.
+func (*NodeLogins) Descriptor() ([]byte, []int) {
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+}
+
+func (x *NodeLogins) GetClosedProjects() []string {
+	if x != nil {
+		return x.ClosedProjects
+	}
+	return nil
+}
+
+func (x *NodeLogins) GetAccountRepositories() []string {
+	if x != nil {
+		return x.AccountRepositories
+	}
+	return nil
+}
+
 // ReadyRequest describes the content that a site would receive.
 type ReadyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -9641,7 +9750,7 @@ type ReadyRequest struct {
 
 func (x *ReadyRequest) Reset() {
 	*x = ReadyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9653,7 +9762,7 @@ func (x *ReadyRequest) String() string {
 func (*ReadyRequest) ProtoMessage() {}
 
 func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[106]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9666,7 +9775,7 @@ func (x *ReadyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyRequest.ProtoReflect.Descriptor instead.
 func (*ReadyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{106}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ReadyRequest) GetSite() string {
@@ -9703,7 +9812,7 @@ type Need struct {
 
 func (x *Need) Reset() {
 	*x = Need{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9715,7 +9824,7 @@ func (x *Need) String() string {
 func (*Need) ProtoMessage() {}
 
 func (x *Need) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[107]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9728,7 +9837,7 @@ func (x *Need) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Need.ProtoReflect.Descriptor instead.
 func (*Need) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{107}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Need) GetRepository() string {
@@ -9788,7 +9897,7 @@ type ReadyResponse struct {
 
 func (x *ReadyResponse) Reset() {
 	*x = ReadyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9800,7 +9909,7 @@ func (x *ReadyResponse) String() string {
 func (*ReadyResponse) ProtoMessage() {}
 
 func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[108]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9813,7 +9922,7 @@ func (x *ReadyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadyResponse.ProtoReflect.Descriptor instead.
 func (*ReadyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{108}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ReadyResponse) GetSite() string {
@@ -9878,7 +9987,7 @@ type RolloutsRequest struct {
 
 func (x *RolloutsRequest) Reset() {
 	*x = RolloutsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9890,7 +9999,7 @@ func (x *RolloutsRequest) String() string {
 func (*RolloutsRequest) ProtoMessage() {}
 
 func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[109]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9903,7 +10012,7 @@ func (x *RolloutsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsRequest.ProtoReflect.Descriptor instead.
 func (*RolloutsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{109}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *RolloutsRequest) GetId() string {
@@ -9967,7 +10076,7 @@ type RolloutsResponse struct {
 
 func (x *RolloutsResponse) Reset() {
 	*x = RolloutsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9979,7 +10088,7 @@ func (x *RolloutsResponse) String() string {
 func (*RolloutsResponse) ProtoMessage() {}
 
 func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[110]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9992,7 +10101,7 @@ func (x *RolloutsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutsResponse.ProtoReflect.Descriptor instead.
 func (*RolloutsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{110}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *RolloutsResponse) GetRollouts() []*v11.Rollout {
@@ -10060,7 +10169,7 @@ type RegionalRollout struct {
 
 func (x *RegionalRollout) Reset() {
 	*x = RegionalRollout{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10072,7 +10181,7 @@ func (x *RegionalRollout) String() string {
 func (*RegionalRollout) ProtoMessage() {}
 
 func (x *RegionalRollout) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[111]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10085,7 +10194,7 @@ func (x *RegionalRollout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionalRollout.ProtoReflect.Descriptor instead.
 func (*RegionalRollout) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *RegionalRollout) GetId() string {
@@ -10124,7 +10233,7 @@ type RolloutSite struct {
 
 func (x *RolloutSite) Reset() {
 	*x = RolloutSite{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10136,7 +10245,7 @@ func (x *RolloutSite) String() string {
 func (*RolloutSite) ProtoMessage() {}
 
 func (x *RolloutSite) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[112]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10149,7 +10258,7 @@ func (x *RolloutSite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RolloutSite.ProtoReflect.Descriptor instead.
 func (*RolloutSite) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *RolloutSite) GetSite() string {
@@ -10193,7 +10302,7 @@ type SteerRolloutRequest struct {
 
 func (x *SteerRolloutRequest) Reset() {
 	*x = SteerRolloutRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10205,7 +10314,7 @@ func (x *SteerRolloutRequest) String() string {
 func (*SteerRolloutRequest) ProtoMessage() {}
 
 func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[113]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10218,7 +10327,7 @@ func (x *SteerRolloutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutRequest.ProtoReflect.Descriptor instead.
 func (*SteerRolloutRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{113}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *SteerRolloutRequest) GetId() string {
@@ -10269,7 +10378,7 @@ type SteerRolloutResponse struct {
 
 func (x *SteerRolloutResponse) Reset() {
 	*x = SteerRolloutResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10281,7 +10390,7 @@ func (x *SteerRolloutResponse) String() string {
 func (*SteerRolloutResponse) ProtoMessage() {}
 
 func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[114]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10294,7 +10403,7 @@ func (x *SteerRolloutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SteerRolloutResponse.ProtoReflect.Descriptor instead.
 func (*SteerRolloutResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{114}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *SteerRolloutResponse) GetRollout() *v11.Rollout {
@@ -10320,7 +10429,7 @@ type PoliciesRequest struct {
 
 func (x *PoliciesRequest) Reset() {
 	*x = PoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10332,7 +10441,7 @@ func (x *PoliciesRequest) String() string {
 func (*PoliciesRequest) ProtoMessage() {}
 
 func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[115]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10345,7 +10454,7 @@ func (x *PoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesRequest.ProtoReflect.Descriptor instead.
 func (*PoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{115}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
 }
 
 // PoliciesResponse lists the delivery policies.
@@ -10359,7 +10468,7 @@ type PoliciesResponse struct {
 
 func (x *PoliciesResponse) Reset() {
 	*x = PoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10371,7 +10480,7 @@ func (x *PoliciesResponse) String() string {
 func (*PoliciesResponse) ProtoMessage() {}
 
 func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[116]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10384,7 +10493,7 @@ func (x *PoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoliciesResponse.ProtoReflect.Descriptor instead.
 func (*PoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{116}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *PoliciesResponse) GetPolicies() []*v11.Policy {
@@ -10411,7 +10520,7 @@ type SetPoliciesRequest struct {
 
 func (x *SetPoliciesRequest) Reset() {
 	*x = SetPoliciesRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10423,7 +10532,7 @@ func (x *SetPoliciesRequest) String() string {
 func (*SetPoliciesRequest) ProtoMessage() {}
 
 func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[117]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10436,7 +10545,7 @@ func (x *SetPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*SetPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{117}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SetPoliciesRequest) GetPolicies() []*v11.Policy {
@@ -10475,7 +10584,7 @@ type SetPoliciesResponse struct {
 
 func (x *SetPoliciesResponse) Reset() {
 	*x = SetPoliciesResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10487,7 +10596,7 @@ func (x *SetPoliciesResponse) String() string {
 func (*SetPoliciesResponse) ProtoMessage() {}
 
 func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[118]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10500,7 +10609,7 @@ func (x *SetPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*SetPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{118}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *SetPoliciesResponse) GetPolicies() []*v11.Policy {
@@ -10533,7 +10642,7 @@ type PlansRequest struct {
 
 func (x *PlansRequest) Reset() {
 	*x = PlansRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10545,7 +10654,7 @@ func (x *PlansRequest) String() string {
 func (*PlansRequest) ProtoMessage() {}
 
 func (x *PlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[119]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10558,7 +10667,7 @@ func (x *PlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansRequest.ProtoReflect.Descriptor instead.
 func (*PlansRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{119}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
 }
 
 // PlansResponse lists the plans that headquarters keeps.
@@ -10572,7 +10681,7 @@ type PlansResponse struct {
 
 func (x *PlansResponse) Reset() {
 	*x = PlansResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10584,7 +10693,7 @@ func (x *PlansResponse) String() string {
 func (*PlansResponse) ProtoMessage() {}
 
 func (x *PlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[120]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10597,7 +10706,7 @@ func (x *PlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlansResponse.ProtoReflect.Descriptor instead.
 func (*PlansResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{120}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *PlansResponse) GetPlans() []*v11.StoredPlan {
@@ -10622,7 +10731,7 @@ type SetPlanRequest struct {
 
 func (x *SetPlanRequest) Reset() {
 	*x = SetPlanRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10634,7 +10743,7 @@ func (x *SetPlanRequest) String() string {
 func (*SetPlanRequest) ProtoMessage() {}
 
 func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[121]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10647,7 +10756,7 @@ func (x *SetPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanRequest.ProtoReflect.Descriptor instead.
 func (*SetPlanRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{121}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *SetPlanRequest) GetFile() []byte {
@@ -10688,7 +10797,7 @@ type SetPlanResponse struct {
 
 func (x *SetPlanResponse) Reset() {
 	*x = SetPlanResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10700,7 +10809,7 @@ func (x *SetPlanResponse) String() string {
 func (*SetPlanResponse) ProtoMessage() {}
 
 func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[122]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10713,7 +10822,7 @@ func (x *SetPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPlanResponse.ProtoReflect.Descriptor instead.
 func (*SetPlanResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{122}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *SetPlanResponse) GetPlans() []*v11.StoredPlan {
@@ -10753,7 +10862,7 @@ type AccessRequest struct {
 
 func (x *AccessRequest) Reset() {
 	*x = AccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10765,7 +10874,7 @@ func (x *AccessRequest) String() string {
 func (*AccessRequest) ProtoMessage() {}
 
 func (x *AccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[123]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10778,7 +10887,7 @@ func (x *AccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRequest.ProtoReflect.Descriptor instead.
 func (*AccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{123}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
 }
 
 // AccessResponse describes who may do what.
@@ -10794,7 +10903,7 @@ type AccessResponse struct {
 
 func (x *AccessResponse) Reset() {
 	*x = AccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10806,7 +10915,7 @@ func (x *AccessResponse) String() string {
 func (*AccessResponse) ProtoMessage() {}
 
 func (x *AccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[124]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10819,7 +10928,7 @@ func (x *AccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessResponse.ProtoReflect.Descriptor instead.
 func (*AccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{124}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *AccessResponse) GetAccess() *v11.Access {
@@ -10851,7 +10960,7 @@ type LoginRequired struct {
 
 func (x *LoginRequired) Reset() {
 	*x = LoginRequired{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10863,7 +10972,7 @@ func (x *LoginRequired) String() string {
 func (*LoginRequired) ProtoMessage() {}
 
 func (x *LoginRequired) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10876,7 +10985,7 @@ func (x *LoginRequired) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequired.ProtoReflect.Descriptor instead.
 func (*LoginRequired) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *LoginRequired) GetIssuer() string {
@@ -10914,7 +11023,7 @@ type SetAccessRequest struct {
 
 func (x *SetAccessRequest) Reset() {
 	*x = SetAccessRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10926,7 +11035,7 @@ func (x *SetAccessRequest) String() string {
 func (*SetAccessRequest) ProtoMessage() {}
 
 func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10939,7 +11048,7 @@ func (x *SetAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessRequest.ProtoReflect.Descriptor instead.
 func (*SetAccessRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SetAccessRequest) GetAccess() *v11.Access {
@@ -10971,7 +11080,7 @@ type SetAccessResponse struct {
 
 func (x *SetAccessResponse) Reset() {
 	*x = SetAccessResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10983,7 +11092,7 @@ func (x *SetAccessResponse) String() string {
 func (*SetAccessResponse) ProtoMessage() {}
 
 func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10996,7 +11105,7 @@ func (x *SetAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccessResponse.ProtoReflect.Descriptor instead.
 func (*SetAccessResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *SetAccessResponse) GetAccess() *v11.Access {
@@ -11037,7 +11146,7 @@ type CallsRequest struct {
 
 func (x *CallsRequest) Reset() {
 	*x = CallsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11049,7 +11158,7 @@ func (x *CallsRequest) String() string {
 func (*CallsRequest) ProtoMessage() {}
 
 func (x *CallsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11062,7 +11171,7 @@ func (x *CallsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsRequest.ProtoReflect.Descriptor instead.
 func (*CallsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *CallsRequest) GetSince() *timestamppb.Timestamp {
@@ -11123,7 +11232,7 @@ type CallsResponse struct {
 
 func (x *CallsResponse) Reset() {
 	*x = CallsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11135,7 +11244,7 @@ func (x *CallsResponse) String() string {
 func (*CallsResponse) ProtoMessage() {}
 
 func (x *CallsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11148,7 +11257,7 @@ func (x *CallsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallsResponse.ProtoReflect.Descriptor instead.
 func (*CallsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *CallsResponse) GetTime() *timestamppb.Timestamp {
@@ -11240,7 +11349,7 @@ type SetFreezeRequest struct {
 
 func (x *SetFreezeRequest) Reset() {
 	*x = SetFreezeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11252,7 +11361,7 @@ func (x *SetFreezeRequest) String() string {
 func (*SetFreezeRequest) ProtoMessage() {}
 
 func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11265,7 +11374,7 @@ func (x *SetFreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeRequest.ProtoReflect.Descriptor instead.
 func (*SetFreezeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *SetFreezeRequest) GetGroup() string {
@@ -11320,7 +11429,7 @@ type SetFreezeResponse struct {
 
 func (x *SetFreezeResponse) Reset() {
 	*x = SetFreezeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11332,7 +11441,7 @@ func (x *SetFreezeResponse) String() string {
 func (*SetFreezeResponse) ProtoMessage() {}
 
 func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11345,7 +11454,7 @@ func (x *SetFreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *SetFreezeResponse) GetFreeze() *v11.Freeze {
@@ -11393,7 +11502,7 @@ type RevokeRequest struct {
 
 func (x *RevokeRequest) Reset() {
 	*x = RevokeRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11405,7 +11514,7 @@ func (x *RevokeRequest) String() string {
 func (*RevokeRequest) ProtoMessage() {}
 
 func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11418,7 +11527,7 @@ func (x *RevokeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeRequest.ProtoReflect.Descriptor instead.
 func (*RevokeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *RevokeRequest) GetSite() string {
@@ -11451,14 +11560,18 @@ func (x *RevokeRequest) GetUndo() bool {
 
 // PullAccountsRequest asks for all pull accounts.
 type PullAccountsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// account is the name of an account whose secret is checked. It may be empty.
+	Account string `protobuf:"bytes,1,opt,name=account,proto3" json:"account,omitempty"`
+	// secret is compared with the valid secrets of that account. It is neither stored nor logged.
+	Secret        string `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PullAccountsRequest) Reset() {
 	*x = PullAccountsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11470,7 +11583,7 @@ func (x *PullAccountsRequest) String() string {
 func (*PullAccountsRequest) ProtoMessage() {}
 
 func (x *PullAccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11483,7 +11596,21 @@ func (x *PullAccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullAccountsRequest.ProtoReflect.Descriptor instead.
 func (*PullAccountsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+}
+
+func (x *PullAccountsRequest) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
+func (x *PullAccountsRequest) GetSecret() string {
+	if x != nil {
+		return x.Secret
+	}
+	return ""
 }
 
 // PullAccountsResponse lists the pull accounts.
@@ -11494,17 +11621,23 @@ type PullAccountsResponse struct {
 	// revoked are the names of the accounts that were revoked, and not created again.
 	Revoked []string `protobuf:"bytes,2,rep,name=revoked,proto3" json:"revoked,omitempty"`
 	// behind are the sites, in this group or below, that have not confirmed the current accounts and rules. A site with a
-	// Harbor is behind while a robot there may pull more than its account allows.
+	// Harbor is behind while a robot there differs from its account.
 	Behind []string `protobuf:"bytes,3,rep,name=behind,proto3" json:"behind,omitempty"`
 	// group is the group of the agent that answers.
-	Group         string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
+	Group string `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
+	// secret_checked means that the agent has compared the secret of the request.
+	SecretChecked bool `protobuf:"varint,5,opt,name=secret_checked,json=secretChecked,proto3" json:"secret_checked,omitempty"`
+	// secret is the one that has matched, if any.
+	Secret *v11.PullSecret `protobuf:"bytes,6,opt,name=secret,proto3" json:"secret,omitempty"`
+	// revoked_until says for each account with revoked secrets until when those were created.
+	RevokedUntil  map[string]*timestamppb.Timestamp `protobuf:"bytes,7,rep,name=revoked_until,json=revokedUntil,proto3" json:"revoked_until,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PullAccountsResponse) Reset() {
 	*x = PullAccountsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11516,7 +11649,7 @@ func (x *PullAccountsResponse) String() string {
 func (*PullAccountsResponse) ProtoMessage() {}
 
 func (x *PullAccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11529,7 +11662,7 @@ func (x *PullAccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullAccountsResponse.ProtoReflect.Descriptor instead.
 func (*PullAccountsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *PullAccountsResponse) GetAccounts() []*v11.PullAccount {
@@ -11560,12 +11693,34 @@ func (x *PullAccountsResponse) GetGroup() string {
 	return ""
 }
 
+func (x *PullAccountsResponse) GetSecretChecked() bool {
+	if x != nil {
+		return x.SecretChecked
+	}
+	return false
+}
+
+func (x *PullAccountsResponse) GetSecret() *v11.PullSecret {
+	if x != nil {
+		return x.Secret
+	}
+	return nil
+}
+
+func (x *PullAccountsResponse) GetRevokedUntil() map[string]*timestamppb.Timestamp {
+	if x != nil {
+		return x.RevokedUntil
+	}
+	return nil
+}
+
 // ChangePullAccountRequest changes one pull account. It never has a secret.
 type ChangePullAccountRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// name of the account.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// verb is "create", "update", "rotate" (add a second secret), "finish" (revoke the older one) or "revoke".
+	// verb is "create", "update", "rotate" (add a second secret), "finish" (revoke the older one), "abort" (withdraw
+	// the newer one) or "revoke".
 	Verb string `protobuf:"bytes,2,opt,name=verb,proto3" json:"verb,omitempty"`
 	// groups are as in PullAccount, for "create" and "update". An update leaves them unchanged if there are none.
 	Groups []string `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty"`
@@ -11579,7 +11734,7 @@ type ChangePullAccountRequest struct {
 
 func (x *ChangePullAccountRequest) Reset() {
 	*x = ChangePullAccountRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11591,7 +11746,7 @@ func (x *ChangePullAccountRequest) String() string {
 func (*ChangePullAccountRequest) ProtoMessage() {}
 
 func (x *ChangePullAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11604,7 +11759,7 @@ func (x *ChangePullAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePullAccountRequest.ProtoReflect.Descriptor instead.
 func (*ChangePullAccountRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *ChangePullAccountRequest) GetName() string {
@@ -11655,7 +11810,7 @@ type ChangePullAccountResponse struct {
 
 func (x *ChangePullAccountResponse) Reset() {
 	*x = ChangePullAccountResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11667,7 +11822,7 @@ func (x *ChangePullAccountResponse) String() string {
 func (*ChangePullAccountResponse) ProtoMessage() {}
 
 func (x *ChangePullAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11680,7 +11835,7 @@ func (x *ChangePullAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePullAccountResponse.ProtoReflect.Descriptor instead.
 func (*ChangePullAccountResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *ChangePullAccountResponse) GetAccount() *v11.PullAccount {
@@ -11710,7 +11865,7 @@ type RevokeResponse struct {
 
 func (x *RevokeResponse) Reset() {
 	*x = RevokeResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11722,7 +11877,7 @@ func (x *RevokeResponse) String() string {
 func (*RevokeResponse) ProtoMessage() {}
 
 func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11735,7 +11890,7 @@ func (x *RevokeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeResponse.ProtoReflect.Descriptor instead.
 func (*RevokeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *RevokeResponse) GetId() string {
@@ -11769,7 +11924,7 @@ type TakeOverRequest struct {
 
 func (x *TakeOverRequest) Reset() {
 	*x = TakeOverRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11781,7 +11936,7 @@ func (x *TakeOverRequest) String() string {
 func (*TakeOverRequest) ProtoMessage() {}
 
 func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11794,7 +11949,7 @@ func (x *TakeOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverRequest.ProtoReflect.Descriptor instead.
 func (*TakeOverRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *TakeOverRequest) GetRule() string {
@@ -11834,7 +11989,7 @@ type TakeOverResponse struct {
 
 func (x *TakeOverResponse) Reset() {
 	*x = TakeOverResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11846,7 +12001,7 @@ func (x *TakeOverResponse) String() string {
 func (*TakeOverResponse) ProtoMessage() {}
 
 func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11859,7 +12014,7 @@ func (x *TakeOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOverResponse.ProtoReflect.Descriptor instead.
 func (*TakeOverResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 // CreateTokenRequest describes a site that may join.
@@ -11892,7 +12047,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11904,7 +12059,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11917,7 +12072,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *CreateTokenRequest) GetGroup() string {
@@ -12007,7 +12162,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12019,7 +12174,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12032,7 +12187,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *CreateTokenResponse) GetToken() *v11.JoinToken {
@@ -12075,7 +12230,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12087,7 +12242,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12100,7 +12255,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *TokensRequest) GetGroup() string {
@@ -12125,7 +12280,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12137,7 +12292,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12150,7 +12305,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *TokensResponse) GetTokens() []*v11.JoinToken {
@@ -12189,7 +12344,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12201,7 +12356,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12214,7 +12369,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *DeleteTokenRequest) GetKey() []byte {
@@ -12247,7 +12402,7 @@ type DeleteTokenResponse struct {
 
 func (x *DeleteTokenResponse) Reset() {
 	*x = DeleteTokenResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12259,7 +12414,7 @@ func (x *DeleteTokenResponse) String() string {
 func (*DeleteTokenResponse) ProtoMessage() {}
 
 func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12272,7 +12427,7 @@ func (x *DeleteTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 // BudgetsRequest has no fields.
@@ -12284,7 +12439,7 @@ type BudgetsRequest struct {
 
 func (x *BudgetsRequest) Reset() {
 	*x = BudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12296,7 +12451,7 @@ func (x *BudgetsRequest) String() string {
 func (*BudgetsRequest) ProtoMessage() {}
 
 func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12309,7 +12464,7 @@ func (x *BudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsRequest.ProtoReflect.Descriptor instead.
 func (*BudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 // BudgetsResponse lists the budgets.
@@ -12323,7 +12478,7 @@ type BudgetsResponse struct {
 
 func (x *BudgetsResponse) Reset() {
 	*x = BudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12335,7 +12490,7 @@ func (x *BudgetsResponse) String() string {
 func (*BudgetsResponse) ProtoMessage() {}
 
 func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12348,7 +12503,7 @@ func (x *BudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BudgetsResponse.ProtoReflect.Descriptor instead.
 func (*BudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *BudgetsResponse) GetBudgets() []*v11.Budget {
@@ -12390,7 +12545,7 @@ type ApplySettingsRequest struct {
 
 func (x *ApplySettingsRequest) Reset() {
 	*x = ApplySettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12402,7 +12557,7 @@ func (x *ApplySettingsRequest) String() string {
 func (*ApplySettingsRequest) ProtoMessage() {}
 
 func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12415,7 +12570,7 @@ func (x *ApplySettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsRequest.ProtoReflect.Descriptor instead.
 func (*ApplySettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *ApplySettingsRequest) GetBudgets() []*v11.Budget {
@@ -12510,7 +12665,7 @@ type PlanDocument struct {
 
 func (x *PlanDocument) Reset() {
 	*x = PlanDocument{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12522,7 +12677,7 @@ func (x *PlanDocument) String() string {
 func (*PlanDocument) ProtoMessage() {}
 
 func (x *PlanDocument) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12535,7 +12690,7 @@ func (x *PlanDocument) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanDocument.ProtoReflect.Descriptor instead.
 func (*PlanDocument) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *PlanDocument) GetName() string {
@@ -12580,7 +12735,7 @@ type ApplySettingsResponse struct {
 
 func (x *ApplySettingsResponse) Reset() {
 	*x = ApplySettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12592,7 +12747,7 @@ func (x *ApplySettingsResponse) String() string {
 func (*ApplySettingsResponse) ProtoMessage() {}
 
 func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12605,7 +12760,7 @@ func (x *ApplySettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySettingsResponse.ProtoReflect.Descriptor instead.
 func (*ApplySettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *ApplySettingsResponse) GetChanges() []*SettingChange {
@@ -12671,7 +12826,7 @@ type SettingChange struct {
 
 func (x *SettingChange) Reset() {
 	*x = SettingChange{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12683,7 +12838,7 @@ func (x *SettingChange) String() string {
 func (*SettingChange) ProtoMessage() {}
 
 func (x *SettingChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12696,7 +12851,7 @@ func (x *SettingChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingChange.ProtoReflect.Descriptor instead.
 func (*SettingChange) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *SettingChange) GetKind() string {
@@ -12760,7 +12915,7 @@ type CheckSettingsRequest struct {
 
 func (x *CheckSettingsRequest) Reset() {
 	*x = CheckSettingsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12772,7 +12927,7 @@ func (x *CheckSettingsRequest) String() string {
 func (*CheckSettingsRequest) ProtoMessage() {}
 
 func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12785,7 +12940,7 @@ func (x *CheckSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsRequest.ProtoReflect.Descriptor instead.
 func (*CheckSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *CheckSettingsRequest) GetBudgets() *SetBudgetsRequest {
@@ -12836,7 +12991,7 @@ type CheckSettingsResponse struct {
 
 func (x *CheckSettingsResponse) Reset() {
 	*x = CheckSettingsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12848,7 +13003,7 @@ func (x *CheckSettingsResponse) String() string {
 func (*CheckSettingsResponse) ProtoMessage() {}
 
 func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12861,7 +13016,7 @@ func (x *CheckSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckSettingsResponse.ProtoReflect.Descriptor instead.
 func (*CheckSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *CheckSettingsResponse) GetWarnings() []string {
@@ -12899,7 +13054,7 @@ type GroupEffect struct {
 
 func (x *GroupEffect) Reset() {
 	*x = GroupEffect{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12911,7 +13066,7 @@ func (x *GroupEffect) String() string {
 func (*GroupEffect) ProtoMessage() {}
 
 func (x *GroupEffect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12924,7 +13079,7 @@ func (x *GroupEffect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupEffect.ProtoReflect.Descriptor instead.
 func (*GroupEffect) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *GroupEffect) GetGroups() []string {
@@ -12978,7 +13133,7 @@ type GroupConfigsRequest struct {
 
 func (x *GroupConfigsRequest) Reset() {
 	*x = GroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12990,7 +13145,7 @@ func (x *GroupConfigsRequest) String() string {
 func (*GroupConfigsRequest) ProtoMessage() {}
 
 func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13003,7 +13158,7 @@ func (x *GroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*GroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 // GroupConfigsResponse has the agent's copy of the settings of groups.
@@ -13017,7 +13172,7 @@ type GroupConfigsResponse struct {
 
 func (x *GroupConfigsResponse) Reset() {
 	*x = GroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13029,7 +13184,7 @@ func (x *GroupConfigsResponse) String() string {
 func (*GroupConfigsResponse) ProtoMessage() {}
 
 func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13042,7 +13197,7 @@ func (x *GroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*GroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *GroupConfigsResponse) GetConfigs() *v11.GroupConfigs {
@@ -13063,7 +13218,7 @@ type SetGroupConfigsRequest struct {
 
 func (x *SetGroupConfigsRequest) Reset() {
 	*x = SetGroupConfigsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13075,7 +13230,7 @@ func (x *SetGroupConfigsRequest) String() string {
 func (*SetGroupConfigsRequest) ProtoMessage() {}
 
 func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13088,7 +13243,7 @@ func (x *SetGroupConfigsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsRequest.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *SetGroupConfigsRequest) GetConfigs() *v11.GroupConfigs {
@@ -13109,7 +13264,7 @@ type SetGroupConfigsResponse struct {
 
 func (x *SetGroupConfigsResponse) Reset() {
 	*x = SetGroupConfigsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13121,7 +13276,7 @@ func (x *SetGroupConfigsResponse) String() string {
 func (*SetGroupConfigsResponse) ProtoMessage() {}
 
 func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13134,7 +13289,7 @@ func (x *SetGroupConfigsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetGroupConfigsResponse.ProtoReflect.Descriptor instead.
 func (*SetGroupConfigsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *SetGroupConfigsResponse) GetRemovedProtections() []string {
@@ -13161,7 +13316,7 @@ type GroupValue struct {
 
 func (x *GroupValue) Reset() {
 	*x = GroupValue{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13173,7 +13328,7 @@ func (x *GroupValue) String() string {
 func (*GroupValue) ProtoMessage() {}
 
 func (x *GroupValue) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13186,7 +13341,7 @@ func (x *GroupValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupValue.ProtoReflect.Descriptor instead.
 func (*GroupValue) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *GroupValue) GetKey() string {
@@ -13232,7 +13387,7 @@ type SetBudgetsRequest struct {
 
 func (x *SetBudgetsRequest) Reset() {
 	*x = SetBudgetsRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13244,7 +13399,7 @@ func (x *SetBudgetsRequest) String() string {
 func (*SetBudgetsRequest) ProtoMessage() {}
 
 func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13257,7 +13412,7 @@ func (x *SetBudgetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsRequest.ProtoReflect.Descriptor instead.
 func (*SetBudgetsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *SetBudgetsRequest) GetBudgets() []*v11.Budget {
@@ -13296,7 +13451,7 @@ type SetBudgetsResponse struct {
 
 func (x *SetBudgetsResponse) Reset() {
 	*x = SetBudgetsResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13308,7 +13463,7 @@ func (x *SetBudgetsResponse) String() string {
 func (*SetBudgetsResponse) ProtoMessage() {}
 
 func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13321,7 +13476,7 @@ func (x *SetBudgetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBudgetsResponse.ProtoReflect.Descriptor instead.
 func (*SetBudgetsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{161}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *SetBudgetsResponse) GetBudgets() []*v11.Budget {
@@ -13358,7 +13513,7 @@ type OverrideRateRequest struct {
 
 func (x *OverrideRateRequest) Reset() {
 	*x = OverrideRateRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13370,7 +13525,7 @@ func (x *OverrideRateRequest) String() string {
 func (*OverrideRateRequest) ProtoMessage() {}
 
 func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13383,7 +13538,7 @@ func (x *OverrideRateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateRequest.ProtoReflect.Descriptor instead.
 func (*OverrideRateRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{162}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *OverrideRateRequest) GetGroup() string {
@@ -13413,7 +13568,7 @@ type OverrideRateResponse struct {
 
 func (x *OverrideRateResponse) Reset() {
 	*x = OverrideRateResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13425,7 +13580,7 @@ func (x *OverrideRateResponse) String() string {
 func (*OverrideRateResponse) ProtoMessage() {}
 
 func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13438,7 +13593,7 @@ func (x *OverrideRateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OverrideRateResponse.ProtoReflect.Descriptor instead.
 func (*OverrideRateResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{163}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *OverrideRateResponse) GetGroup() string {
@@ -13470,7 +13625,7 @@ type LinksRequest struct {
 
 func (x *LinksRequest) Reset() {
 	*x = LinksRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13482,7 +13637,7 @@ func (x *LinksRequest) String() string {
 func (*LinksRequest) ProtoMessage() {}
 
 func (x *LinksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13495,7 +13650,7 @@ func (x *LinksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksRequest.ProtoReflect.Descriptor instead.
 func (*LinksRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{164}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *LinksRequest) GetGroup() string {
@@ -13534,7 +13689,7 @@ type LinksResponse struct {
 
 func (x *LinksResponse) Reset() {
 	*x = LinksResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13546,7 +13701,7 @@ func (x *LinksResponse) String() string {
 func (*LinksResponse) ProtoMessage() {}
 
 func (x *LinksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13559,7 +13714,7 @@ func (x *LinksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinksResponse.ProtoReflect.Descriptor instead.
 func (*LinksResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{165}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *LinksResponse) GetAsOf() *timestamppb.Timestamp {
@@ -13626,7 +13781,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13638,7 +13793,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13651,7 +13806,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{166}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *Link) GetGroup() string {
@@ -13796,7 +13951,7 @@ type LinkBudget struct {
 
 func (x *LinkBudget) Reset() {
 	*x = LinkBudget{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13808,7 +13963,7 @@ func (x *LinkBudget) String() string {
 func (*LinkBudget) ProtoMessage() {}
 
 func (x *LinkBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13821,7 +13976,7 @@ func (x *LinkBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBudget.ProtoReflect.Descriptor instead.
 func (*LinkBudget) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{167}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *LinkBudget) GetName() string {
@@ -13890,7 +14045,7 @@ type LinkBacklog struct {
 
 func (x *LinkBacklog) Reset() {
 	*x = LinkBacklog{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13902,7 +14057,7 @@ func (x *LinkBacklog) String() string {
 func (*LinkBacklog) ProtoMessage() {}
 
 func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13915,7 +14070,7 @@ func (x *LinkBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkBacklog.ProtoReflect.Descriptor instead.
 func (*LinkBacklog) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{168}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *LinkBacklog) GetPriority() v12.Priority {
@@ -13961,7 +14116,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13973,7 +14128,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13986,7 +14141,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *LinkSample) GetStart() *timestamppb.Timestamp {
@@ -14019,7 +14174,7 @@ type CheckStandbyRequest struct {
 
 func (x *CheckStandbyRequest) Reset() {
 	*x = CheckStandbyRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14031,7 +14186,7 @@ func (x *CheckStandbyRequest) String() string {
 func (*CheckStandbyRequest) ProtoMessage() {}
 
 func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14044,7 +14199,7 @@ func (x *CheckStandbyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyRequest.ProtoReflect.Descriptor instead.
 func (*CheckStandbyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 // CheckStandbyResponse is empty if nothing speaks against that.
@@ -14060,7 +14215,7 @@ type CheckStandbyResponse struct {
 
 func (x *CheckStandbyResponse) Reset() {
 	*x = CheckStandbyResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14072,7 +14227,7 @@ func (x *CheckStandbyResponse) String() string {
 func (*CheckStandbyResponse) ProtoMessage() {}
 
 func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14085,7 +14240,7 @@ func (x *CheckStandbyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStandbyResponse.ProtoReflect.Descriptor instead.
 func (*CheckStandbyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{171}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *CheckStandbyResponse) GetHeadquarters() string {
@@ -14115,7 +14270,7 @@ type FinishRestoreRequest struct {
 
 func (x *FinishRestoreRequest) Reset() {
 	*x = FinishRestoreRequest{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14127,7 +14282,7 @@ func (x *FinishRestoreRequest) String() string {
 func (*FinishRestoreRequest) ProtoMessage() {}
 
 func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14140,7 +14295,7 @@ func (x *FinishRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreRequest.ProtoReflect.Descriptor instead.
 func (*FinishRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{172}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *FinishRestoreRequest) GetOrder() *v1.RecoveryOrder {
@@ -14170,7 +14325,7 @@ type FinishRestoreResponse struct {
 
 func (x *FinishRestoreResponse) Reset() {
 	*x = FinishRestoreResponse{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14182,7 +14337,7 @@ func (x *FinishRestoreResponse) String() string {
 func (*FinishRestoreResponse) ProtoMessage() {}
 
 func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14195,7 +14350,7 @@ func (x *FinishRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRestoreResponse.ProtoReflect.Descriptor instead.
 func (*FinishRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{173}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *FinishRestoreResponse) GetReport() *v1.RecoveryReport {
@@ -14231,7 +14386,7 @@ type VersionChange_Now struct {
 
 func (x *VersionChange_Now) Reset() {
 	*x = VersionChange_Now{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14243,7 +14398,7 @@ func (x *VersionChange_Now) String() string {
 func (*VersionChange_Now) ProtoMessage() {}
 
 func (x *VersionChange_Now) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[178]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14309,7 +14464,7 @@ type RegionalRollout_Ref struct {
 
 func (x *RegionalRollout_Ref) Reset() {
 	*x = RegionalRollout_Ref{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14321,7 +14476,7 @@ func (x *RegionalRollout_Ref) String() string {
 func (*RegionalRollout_Ref) ProtoMessage() {}
 
 func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[180]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14334,7 +14489,7 @@ func (x *RegionalRollout_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionalRollout_Ref.ProtoReflect.Descriptor instead.
 func (*RegionalRollout_Ref) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{111, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{112, 0}
 }
 
 func (x *RegionalRollout_Ref) GetRef() string {
@@ -14373,7 +14528,7 @@ type SetFreezeResponse_Shorter struct {
 
 func (x *SetFreezeResponse_Shorter) Reset() {
 	*x = SetFreezeResponse_Shorter{}
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14385,7 +14540,7 @@ func (x *SetFreezeResponse_Shorter) String() string {
 func (*SetFreezeResponse_Shorter) ProtoMessage() {}
 
 func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_admin_v1_admin_proto_msgTypes[182]
+	mi := &file_fanout_admin_v1_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14398,7 +14553,7 @@ func (x *SetFreezeResponse_Shorter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetFreezeResponse_Shorter.ProtoReflect.Descriptor instead.
 func (*SetFreezeResponse_Shorter) Descriptor() ([]byte, []int) {
-	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{131, 0}
+	return file_fanout_admin_v1_admin_proto_rawDescGZIP(), []int{132, 0}
 }
 
 func (x *SetFreezeResponse_Shorter) GetUntil() *timestamppb.Timestamp {
@@ -14521,7 +14676,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vunpublished\x18\x14 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\vunpublished\x12+\n" +
 	"\x11unpublished_total\x18\x15 \x01(\x04R\x10unpublishedTotal\x126\n" +
 	"\x06unread\x18\x16 \x03(\v2\x1e.fanout.tree.v1.UnreadRegistryR\x06unread\x12F\n" +
-	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\x9d\b\n" +
+	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\xf3\b\n" +
 	"\tTreeGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -14555,7 +14710,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x0emixed_projects\x18\xb4\x01 \x03(\v2\x1d.fanout.admin.v1.MixedProjectR\rmixedProjects\x127\n" +
 	"\tlost_tags\x18\xb5\x01 \x03(\v2\x19.fanout.admin.v1.LostTagsR\blostTags\x12#\n" +
 	"\n" +
-	"own_reason\x18\xc3\x01 \x01(\tH\x00R\townReason\x88\x01\x01\x1a9\n" +
+	"own_reason\x18\xc3\x01 \x01(\tH\x00R\townReason\x88\x01\x01\x12&\n" +
+	"\x0eignored_logins\x18\x8e\x02 \x03(\tR\rignoredLogins\x12,\n" +
+	"\x11unlisted_projects\x18\x8f\x02 \x03(\tR\x10unlistedProjects\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\r\n" +
@@ -14569,7 +14726,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x17\n" +
 	"\akept_at\x18\x03 \x03(\tR\x06keptAt\x120\n" +
-	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\x85\x0e\n" +
+	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xbf\x0e\n" +
 	"\n" +
 	"TreeMember\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
@@ -14618,7 +14775,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\tread_only\x18\xbe\x01 \x01(\bR\breadOnly\x12 \n" +
 	"\vcatching_up\x18\xbf\x01 \x01(\bR\n" +
 	"catchingUp\x12\x19\n" +
-	"\astandby\x18\xb4\x01 \x01(\bR\astandby\"\x83\x01\n" +
+	"\astandby\x18\xb4\x01 \x01(\bR\astandby\x128\n" +
+	"\x06robots\x18\xdd\x01 \x03(\v2\x1f.fanout.tree.v1.RobotDifferenceR\x06robots\"\x83\x01\n" +
 	"\fWhereRequest\x12\x10\n" +
 	"\x03ref\x18\x01 \x01(\tR\x03ref\x12\x14\n" +
 	"\x05watch\x18\x02 \x01(\bR\x05watch\x12\x1a\n" +
@@ -15229,11 +15387,18 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x05shows\x18\b \x03(\tR\x05shows\x12.\n" +
 	"\x06checks\x18\t \x03(\v2\x16.fanout.admin.v1.CheckR\x06checks\x12#\n" +
 	"\rmixed_seconds\x18\n" +
-	" \x01(\x01R\fmixedSeconds\".\n" +
+	" \x01(\x01R\fmixedSeconds\"m\n" +
 	"\x18RegistryAuthorityRequest\x12\x12\n" +
-	"\x04site\x18\x01 \x01(\tR\x04site\"?\n" +
+	"\x04site\x18\x01 \x01(\tR\x04site\x12\x1a\n" +
+	"\bprojects\x18\x02 \x03(\tR\bprojects\x12!\n" +
+	"\fpull_account\x18\x03 \x01(\tR\vpullAccount\"t\n" +
 	"\x19RegistryAuthorityResponse\x12\"\n" +
-	"\fcertificates\x18\x01 \x03(\fR\fcertificates\"O\n" +
+	"\fcertificates\x18\x01 \x03(\fR\fcertificates\x123\n" +
+	"\x06logins\x18\x02 \x01(\v2\x1b.fanout.admin.v1.NodeLoginsR\x06logins\"h\n" +
+	"\n" +
+	"NodeLogins\x12'\n" +
+	"\x0fclosed_projects\x18\x01 \x03(\tR\x0eclosedProjects\x121\n" +
+	"\x14account_repositories\x18\x02 \x03(\tR\x13accountRepositories\"O\n" +
 	"\fReadyRequest\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12+\n" +
 	"\x05needs\x18\x02 \x03(\v2\x15.fanout.admin.v1.NeedR\x05needs\"\x88\x01\n" +
@@ -15371,13 +15536,21 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12\x12\n" +
-	"\x04undo\x18\x04 \x01(\bR\x04undo\"\x15\n" +
-	"\x13PullAccountsRequest\"\x9a\x01\n" +
+	"\x04undo\x18\x04 \x01(\bR\x04undo\"G\n" +
+	"\x13PullAccountsRequest\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\tR\aaccount\x12\x16\n" +
+	"\x06secret\x18\x02 \x01(\tR\x06secret\"\xb3\x03\n" +
 	"\x14PullAccountsResponse\x12:\n" +
 	"\baccounts\x18\x01 \x03(\v2\x1e.fanout.catalog.v1.PullAccountR\baccounts\x12\x18\n" +
 	"\arevoked\x18\x02 \x03(\tR\arevoked\x12\x16\n" +
 	"\x06behind\x18\x03 \x03(\tR\x06behind\x12\x14\n" +
-	"\x05group\x18\x04 \x01(\tR\x05group\"\x92\x01\n" +
+	"\x05group\x18\x04 \x01(\tR\x05group\x12%\n" +
+	"\x0esecret_checked\x18\x05 \x01(\bR\rsecretChecked\x125\n" +
+	"\x06secret\x18\x06 \x01(\v2\x1d.fanout.catalog.v1.PullSecretR\x06secret\x12\\\n" +
+	"\rrevoked_until\x18\a \x03(\v27.fanout.admin.v1.PullAccountsResponse.RevokedUntilEntryR\frevokedUntil\x1a[\n" +
+	"\x11RevokedUntilEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05value:\x028\x01\"\x92\x01\n" +
 	"\x18ChangePullAccountRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04verb\x18\x02 \x01(\tR\x04verb\x12\x16\n" +
@@ -15648,7 +15821,7 @@ func file_fanout_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_fanout_admin_v1_admin_proto_rawDescData
 }
 
-var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 183)
+var file_fanout_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 185)
 var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*ProbeRegistryRequest)(nil),      // 0: fanout.admin.v1.ProbeRegistryRequest
 	(*ProbeRegistryResponse)(nil),     // 1: fanout.admin.v1.ProbeRegistryResponse
@@ -15756,487 +15929,496 @@ var file_fanout_admin_v1_admin_proto_goTypes = []any{
 	(*PreflightSite)(nil),             // 103: fanout.admin.v1.PreflightSite
 	(*RegistryAuthorityRequest)(nil),  // 104: fanout.admin.v1.RegistryAuthorityRequest
 	(*RegistryAuthorityResponse)(nil), // 105: fanout.admin.v1.RegistryAuthorityResponse
-	(*ReadyRequest)(nil),              // 106: fanout.admin.v1.ReadyRequest
-	(*Need)(nil),                      // 107: fanout.admin.v1.Need
-	(*ReadyResponse)(nil),             // 108: fanout.admin.v1.ReadyResponse
-	(*RolloutsRequest)(nil),           // 109: fanout.admin.v1.RolloutsRequest
-	(*RolloutsResponse)(nil),          // 110: fanout.admin.v1.RolloutsResponse
-	(*RegionalRollout)(nil),           // 111: fanout.admin.v1.RegionalRollout
-	(*RolloutSite)(nil),               // 112: fanout.admin.v1.RolloutSite
-	(*SteerRolloutRequest)(nil),       // 113: fanout.admin.v1.SteerRolloutRequest
-	(*SteerRolloutResponse)(nil),      // 114: fanout.admin.v1.SteerRolloutResponse
-	(*PoliciesRequest)(nil),           // 115: fanout.admin.v1.PoliciesRequest
-	(*PoliciesResponse)(nil),          // 116: fanout.admin.v1.PoliciesResponse
-	(*SetPoliciesRequest)(nil),        // 117: fanout.admin.v1.SetPoliciesRequest
-	(*SetPoliciesResponse)(nil),       // 118: fanout.admin.v1.SetPoliciesResponse
-	(*PlansRequest)(nil),              // 119: fanout.admin.v1.PlansRequest
-	(*PlansResponse)(nil),             // 120: fanout.admin.v1.PlansResponse
-	(*SetPlanRequest)(nil),            // 121: fanout.admin.v1.SetPlanRequest
-	(*SetPlanResponse)(nil),           // 122: fanout.admin.v1.SetPlanResponse
-	(*AccessRequest)(nil),             // 123: fanout.admin.v1.AccessRequest
-	(*AccessResponse)(nil),            // 124: fanout.admin.v1.AccessResponse
-	(*LoginRequired)(nil),             // 125: fanout.admin.v1.LoginRequired
-	(*SetAccessRequest)(nil),          // 126: fanout.admin.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),         // 127: fanout.admin.v1.SetAccessResponse
-	(*CallsRequest)(nil),              // 128: fanout.admin.v1.CallsRequest
-	(*CallsResponse)(nil),             // 129: fanout.admin.v1.CallsResponse
-	(*SetFreezeRequest)(nil),          // 130: fanout.admin.v1.SetFreezeRequest
-	(*SetFreezeResponse)(nil),         // 131: fanout.admin.v1.SetFreezeResponse
-	(*RevokeRequest)(nil),             // 132: fanout.admin.v1.RevokeRequest
-	(*PullAccountsRequest)(nil),       // 133: fanout.admin.v1.PullAccountsRequest
-	(*PullAccountsResponse)(nil),      // 134: fanout.admin.v1.PullAccountsResponse
-	(*ChangePullAccountRequest)(nil),  // 135: fanout.admin.v1.ChangePullAccountRequest
-	(*ChangePullAccountResponse)(nil), // 136: fanout.admin.v1.ChangePullAccountResponse
-	(*RevokeResponse)(nil),            // 137: fanout.admin.v1.RevokeResponse
-	(*TakeOverRequest)(nil),           // 138: fanout.admin.v1.TakeOverRequest
-	(*TakeOverResponse)(nil),          // 139: fanout.admin.v1.TakeOverResponse
-	(*CreateTokenRequest)(nil),        // 140: fanout.admin.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),       // 141: fanout.admin.v1.CreateTokenResponse
-	(*TokensRequest)(nil),             // 142: fanout.admin.v1.TokensRequest
-	(*TokensResponse)(nil),            // 143: fanout.admin.v1.TokensResponse
-	(*DeleteTokenRequest)(nil),        // 144: fanout.admin.v1.DeleteTokenRequest
-	(*DeleteTokenResponse)(nil),       // 145: fanout.admin.v1.DeleteTokenResponse
-	(*BudgetsRequest)(nil),            // 146: fanout.admin.v1.BudgetsRequest
-	(*BudgetsResponse)(nil),           // 147: fanout.admin.v1.BudgetsResponse
-	(*ApplySettingsRequest)(nil),      // 148: fanout.admin.v1.ApplySettingsRequest
-	(*PlanDocument)(nil),              // 149: fanout.admin.v1.PlanDocument
-	(*ApplySettingsResponse)(nil),     // 150: fanout.admin.v1.ApplySettingsResponse
-	(*SettingChange)(nil),             // 151: fanout.admin.v1.SettingChange
-	(*CheckSettingsRequest)(nil),      // 152: fanout.admin.v1.CheckSettingsRequest
-	(*CheckSettingsResponse)(nil),     // 153: fanout.admin.v1.CheckSettingsResponse
-	(*GroupEffect)(nil),               // 154: fanout.admin.v1.GroupEffect
-	(*GroupConfigsRequest)(nil),       // 155: fanout.admin.v1.GroupConfigsRequest
-	(*GroupConfigsResponse)(nil),      // 156: fanout.admin.v1.GroupConfigsResponse
-	(*SetGroupConfigsRequest)(nil),    // 157: fanout.admin.v1.SetGroupConfigsRequest
-	(*SetGroupConfigsResponse)(nil),   // 158: fanout.admin.v1.SetGroupConfigsResponse
-	(*GroupValue)(nil),                // 159: fanout.admin.v1.GroupValue
-	(*SetBudgetsRequest)(nil),         // 160: fanout.admin.v1.SetBudgetsRequest
-	(*SetBudgetsResponse)(nil),        // 161: fanout.admin.v1.SetBudgetsResponse
-	(*OverrideRateRequest)(nil),       // 162: fanout.admin.v1.OverrideRateRequest
-	(*OverrideRateResponse)(nil),      // 163: fanout.admin.v1.OverrideRateResponse
-	(*LinksRequest)(nil),              // 164: fanout.admin.v1.LinksRequest
-	(*LinksResponse)(nil),             // 165: fanout.admin.v1.LinksResponse
-	(*Link)(nil),                      // 166: fanout.admin.v1.Link
-	(*LinkBudget)(nil),                // 167: fanout.admin.v1.LinkBudget
-	(*LinkBacklog)(nil),               // 168: fanout.admin.v1.LinkBacklog
-	(*LinkSample)(nil),                // 169: fanout.admin.v1.LinkSample
-	(*CheckStandbyRequest)(nil),       // 170: fanout.admin.v1.CheckStandbyRequest
-	(*CheckStandbyResponse)(nil),      // 171: fanout.admin.v1.CheckStandbyResponse
-	(*FinishRestoreRequest)(nil),      // 172: fanout.admin.v1.FinishRestoreRequest
-	(*FinishRestoreResponse)(nil),     // 173: fanout.admin.v1.FinishRestoreResponse
-	nil,                               // 174: fanout.admin.v1.TreeGroup.LabelsEntry
-	nil,                               // 175: fanout.admin.v1.GroupRunning.VersionsEntry
-	nil,                               // 176: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	nil,                               // 177: fanout.admin.v1.DoctorResponse.SettingsEntry
-	(*VersionChange_Now)(nil),         // 178: fanout.admin.v1.VersionChange.Now
-	nil,                               // 179: fanout.admin.v1.RolloutsResponse.SharedEntry
-	(*RegionalRollout_Ref)(nil),       // 180: fanout.admin.v1.RegionalRollout.Ref
-	nil,                               // 181: fanout.admin.v1.RegionalRollout.GroupsEntry
-	(*SetFreezeResponse_Shorter)(nil), // 182: fanout.admin.v1.SetFreezeResponse.Shorter
-	(*v1.Trouble)(nil),                // 183: fanout.tree.v1.Trouble
-	(*durationpb.Duration)(nil),       // 184: google.protobuf.Duration
-	(*v11.Descriptor)(nil),            // 185: fanout.catalog.v1.Descriptor
-	(*timestamppb.Timestamp)(nil),     // 186: google.protobuf.Timestamp
-	(*v1.CutOff)(nil),                 // 187: fanout.tree.v1.CutOff
-	(*v1.PendingRef)(nil),             // 188: fanout.tree.v1.PendingRef
-	(*v1.UnreadRegistry)(nil),         // 189: fanout.tree.v1.UnreadRegistry
-	(*v11.Freeze)(nil),                // 190: fanout.catalog.v1.Freeze
-	(*v1.Disk)(nil),                   // 191: fanout.tree.v1.Disk
-	(*v1.Safekeeping)(nil),            // 192: fanout.tree.v1.Safekeeping
-	(*v1.Shadow)(nil),                 // 193: fanout.tree.v1.Shadow
-	(*v1.RegistryName)(nil),           // 194: fanout.tree.v1.RegistryName
-	(*v1.Expiry)(nil),                 // 195: fanout.tree.v1.Expiry
-	(*v1.Sentence)(nil),               // 196: fanout.tree.v1.Sentence
-	(*v1.AuthorityKeys)(nil),          // 197: fanout.tree.v1.AuthorityKeys
-	(*v11.Running)(nil),               // 198: fanout.catalog.v1.Running
-	(*v1.BlobProgress)(nil),           // 199: fanout.tree.v1.BlobProgress
-	(*v11.Scope)(nil),                 // 200: fanout.catalog.v1.Scope
-	(*v11.Record)(nil),                // 201: fanout.catalog.v1.Record
-	(*v11.Rollout)(nil),               // 202: fanout.catalog.v1.Rollout
-	(*v11.Policy)(nil),                // 203: fanout.catalog.v1.Policy
-	(*v11.GroupSettings)(nil),         // 204: fanout.catalog.v1.GroupSettings
-	(*v11.KeepRule)(nil),              // 205: fanout.catalog.v1.KeepRule
-	(*v11.Episode)(nil),               // 206: fanout.catalog.v1.Episode
-	(*v1.RecoveryReport)(nil),         // 207: fanout.tree.v1.RecoveryReport
-	(*v11.Partial)(nil),               // 208: fanout.catalog.v1.Partial
-	(*v11.ReleaseFile)(nil),           // 209: fanout.catalog.v1.ReleaseFile
-	(*v11.StoredPlan)(nil),            // 210: fanout.catalog.v1.StoredPlan
-	(*v11.Access)(nil),                // 211: fanout.catalog.v1.Access
-	(*v11.FreezeException)(nil),       // 212: fanout.catalog.v1.FreezeException
-	(*v11.PullAccount)(nil),           // 213: fanout.catalog.v1.PullAccount
-	(*v11.ReporterToken)(nil),         // 214: fanout.catalog.v1.ReporterToken
-	(*v11.JoinToken)(nil),             // 215: fanout.catalog.v1.JoinToken
-	(*v11.Budget)(nil),                // 216: fanout.catalog.v1.Budget
-	(*v11.GroupConfig)(nil),           // 217: fanout.catalog.v1.GroupConfig
-	(*v11.GroupConfigs)(nil),          // 218: fanout.catalog.v1.GroupConfigs
-	(*v11.RateOverride)(nil),          // 219: fanout.catalog.v1.RateOverride
-	(v12.Priority)(0),                 // 220: fanout.transfer.v1.Priority
-	(*v1.RecoveryOrder)(nil),          // 221: fanout.tree.v1.RecoveryOrder
-	(*ReportClusterRequest)(nil),      // 222: fanout.admin.v1.ReportClusterRequest
-	(*RunningRequest)(nil),            // 223: fanout.admin.v1.RunningRequest
-	(*ReportClusterResponse)(nil),     // 224: fanout.admin.v1.ReportClusterResponse
-	(*RunningResponse)(nil),           // 225: fanout.admin.v1.RunningResponse
+	(*NodeLogins)(nil),                // 106: fanout.admin.v1.NodeLogins
+	(*ReadyRequest)(nil),              // 107: fanout.admin.v1.ReadyRequest
+	(*Need)(nil),                      // 108: fanout.admin.v1.Need
+	(*ReadyResponse)(nil),             // 109: fanout.admin.v1.ReadyResponse
+	(*RolloutsRequest)(nil),           // 110: fanout.admin.v1.RolloutsRequest
+	(*RolloutsResponse)(nil),          // 111: fanout.admin.v1.RolloutsResponse
+	(*RegionalRollout)(nil),           // 112: fanout.admin.v1.RegionalRollout
+	(*RolloutSite)(nil),               // 113: fanout.admin.v1.RolloutSite
+	(*SteerRolloutRequest)(nil),       // 114: fanout.admin.v1.SteerRolloutRequest
+	(*SteerRolloutResponse)(nil),      // 115: fanout.admin.v1.SteerRolloutResponse
+	(*PoliciesRequest)(nil),           // 116: fanout.admin.v1.PoliciesRequest
+	(*PoliciesResponse)(nil),          // 117: fanout.admin.v1.PoliciesResponse
+	(*SetPoliciesRequest)(nil),        // 118: fanout.admin.v1.SetPoliciesRequest
+	(*SetPoliciesResponse)(nil),       // 119: fanout.admin.v1.SetPoliciesResponse
+	(*PlansRequest)(nil),              // 120: fanout.admin.v1.PlansRequest
+	(*PlansResponse)(nil),             // 121: fanout.admin.v1.PlansResponse
+	(*SetPlanRequest)(nil),            // 122: fanout.admin.v1.SetPlanRequest
+	(*SetPlanResponse)(nil),           // 123: fanout.admin.v1.SetPlanResponse
+	(*AccessRequest)(nil),             // 124: fanout.admin.v1.AccessRequest
+	(*AccessResponse)(nil),            // 125: fanout.admin.v1.AccessResponse
+	(*LoginRequired)(nil),             // 126: fanout.admin.v1.LoginRequired
+	(*SetAccessRequest)(nil),          // 127: fanout.admin.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),         // 128: fanout.admin.v1.SetAccessResponse
+	(*CallsRequest)(nil),              // 129: fanout.admin.v1.CallsRequest
+	(*CallsResponse)(nil),             // 130: fanout.admin.v1.CallsResponse
+	(*SetFreezeRequest)(nil),          // 131: fanout.admin.v1.SetFreezeRequest
+	(*SetFreezeResponse)(nil),         // 132: fanout.admin.v1.SetFreezeResponse
+	(*RevokeRequest)(nil),             // 133: fanout.admin.v1.RevokeRequest
+	(*PullAccountsRequest)(nil),       // 134: fanout.admin.v1.PullAccountsRequest
+	(*PullAccountsResponse)(nil),      // 135: fanout.admin.v1.PullAccountsResponse
+	(*ChangePullAccountRequest)(nil),  // 136: fanout.admin.v1.ChangePullAccountRequest
+	(*ChangePullAccountResponse)(nil), // 137: fanout.admin.v1.ChangePullAccountResponse
+	(*RevokeResponse)(nil),            // 138: fanout.admin.v1.RevokeResponse
+	(*TakeOverRequest)(nil),           // 139: fanout.admin.v1.TakeOverRequest
+	(*TakeOverResponse)(nil),          // 140: fanout.admin.v1.TakeOverResponse
+	(*CreateTokenRequest)(nil),        // 141: fanout.admin.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),       // 142: fanout.admin.v1.CreateTokenResponse
+	(*TokensRequest)(nil),             // 143: fanout.admin.v1.TokensRequest
+	(*TokensResponse)(nil),            // 144: fanout.admin.v1.TokensResponse
+	(*DeleteTokenRequest)(nil),        // 145: fanout.admin.v1.DeleteTokenRequest
+	(*DeleteTokenResponse)(nil),       // 146: fanout.admin.v1.DeleteTokenResponse
+	(*BudgetsRequest)(nil),            // 147: fanout.admin.v1.BudgetsRequest
+	(*BudgetsResponse)(nil),           // 148: fanout.admin.v1.BudgetsResponse
+	(*ApplySettingsRequest)(nil),      // 149: fanout.admin.v1.ApplySettingsRequest
+	(*PlanDocument)(nil),              // 150: fanout.admin.v1.PlanDocument
+	(*ApplySettingsResponse)(nil),     // 151: fanout.admin.v1.ApplySettingsResponse
+	(*SettingChange)(nil),             // 152: fanout.admin.v1.SettingChange
+	(*CheckSettingsRequest)(nil),      // 153: fanout.admin.v1.CheckSettingsRequest
+	(*CheckSettingsResponse)(nil),     // 154: fanout.admin.v1.CheckSettingsResponse
+	(*GroupEffect)(nil),               // 155: fanout.admin.v1.GroupEffect
+	(*GroupConfigsRequest)(nil),       // 156: fanout.admin.v1.GroupConfigsRequest
+	(*GroupConfigsResponse)(nil),      // 157: fanout.admin.v1.GroupConfigsResponse
+	(*SetGroupConfigsRequest)(nil),    // 158: fanout.admin.v1.SetGroupConfigsRequest
+	(*SetGroupConfigsResponse)(nil),   // 159: fanout.admin.v1.SetGroupConfigsResponse
+	(*GroupValue)(nil),                // 160: fanout.admin.v1.GroupValue
+	(*SetBudgetsRequest)(nil),         // 161: fanout.admin.v1.SetBudgetsRequest
+	(*SetBudgetsResponse)(nil),        // 162: fanout.admin.v1.SetBudgetsResponse
+	(*OverrideRateRequest)(nil),       // 163: fanout.admin.v1.OverrideRateRequest
+	(*OverrideRateResponse)(nil),      // 164: fanout.admin.v1.OverrideRateResponse
+	(*LinksRequest)(nil),              // 165: fanout.admin.v1.LinksRequest
+	(*LinksResponse)(nil),             // 166: fanout.admin.v1.LinksResponse
+	(*Link)(nil),                      // 167: fanout.admin.v1.Link
+	(*LinkBudget)(nil),                // 168: fanout.admin.v1.LinkBudget
+	(*LinkBacklog)(nil),               // 169: fanout.admin.v1.LinkBacklog
+	(*LinkSample)(nil),                // 170: fanout.admin.v1.LinkSample
+	(*CheckStandbyRequest)(nil),       // 171: fanout.admin.v1.CheckStandbyRequest
+	(*CheckStandbyResponse)(nil),      // 172: fanout.admin.v1.CheckStandbyResponse
+	(*FinishRestoreRequest)(nil),      // 173: fanout.admin.v1.FinishRestoreRequest
+	(*FinishRestoreResponse)(nil),     // 174: fanout.admin.v1.FinishRestoreResponse
+	nil,                               // 175: fanout.admin.v1.TreeGroup.LabelsEntry
+	nil,                               // 176: fanout.admin.v1.GroupRunning.VersionsEntry
+	nil,                               // 177: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	nil,                               // 178: fanout.admin.v1.DoctorResponse.SettingsEntry
+	(*VersionChange_Now)(nil),         // 179: fanout.admin.v1.VersionChange.Now
+	nil,                               // 180: fanout.admin.v1.RolloutsResponse.SharedEntry
+	(*RegionalRollout_Ref)(nil),       // 181: fanout.admin.v1.RegionalRollout.Ref
+	nil,                               // 182: fanout.admin.v1.RegionalRollout.GroupsEntry
+	(*SetFreezeResponse_Shorter)(nil), // 183: fanout.admin.v1.SetFreezeResponse.Shorter
+	nil,                               // 184: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	(*v1.Trouble)(nil),                // 185: fanout.tree.v1.Trouble
+	(*durationpb.Duration)(nil),       // 186: google.protobuf.Duration
+	(*v11.Descriptor)(nil),            // 187: fanout.catalog.v1.Descriptor
+	(*timestamppb.Timestamp)(nil),     // 188: google.protobuf.Timestamp
+	(*v1.CutOff)(nil),                 // 189: fanout.tree.v1.CutOff
+	(*v1.PendingRef)(nil),             // 190: fanout.tree.v1.PendingRef
+	(*v1.UnreadRegistry)(nil),         // 191: fanout.tree.v1.UnreadRegistry
+	(*v11.Freeze)(nil),                // 192: fanout.catalog.v1.Freeze
+	(*v1.Disk)(nil),                   // 193: fanout.tree.v1.Disk
+	(*v1.Safekeeping)(nil),            // 194: fanout.tree.v1.Safekeeping
+	(*v1.Shadow)(nil),                 // 195: fanout.tree.v1.Shadow
+	(*v1.RegistryName)(nil),           // 196: fanout.tree.v1.RegistryName
+	(*v1.Expiry)(nil),                 // 197: fanout.tree.v1.Expiry
+	(*v1.Sentence)(nil),               // 198: fanout.tree.v1.Sentence
+	(*v1.AuthorityKeys)(nil),          // 199: fanout.tree.v1.AuthorityKeys
+	(*v1.RobotDifference)(nil),        // 200: fanout.tree.v1.RobotDifference
+	(*v11.Running)(nil),               // 201: fanout.catalog.v1.Running
+	(*v1.BlobProgress)(nil),           // 202: fanout.tree.v1.BlobProgress
+	(*v11.Scope)(nil),                 // 203: fanout.catalog.v1.Scope
+	(*v11.Record)(nil),                // 204: fanout.catalog.v1.Record
+	(*v11.Rollout)(nil),               // 205: fanout.catalog.v1.Rollout
+	(*v11.Policy)(nil),                // 206: fanout.catalog.v1.Policy
+	(*v11.GroupSettings)(nil),         // 207: fanout.catalog.v1.GroupSettings
+	(*v11.KeepRule)(nil),              // 208: fanout.catalog.v1.KeepRule
+	(*v11.Episode)(nil),               // 209: fanout.catalog.v1.Episode
+	(*v1.RecoveryReport)(nil),         // 210: fanout.tree.v1.RecoveryReport
+	(*v11.Partial)(nil),               // 211: fanout.catalog.v1.Partial
+	(*v11.ReleaseFile)(nil),           // 212: fanout.catalog.v1.ReleaseFile
+	(*v11.StoredPlan)(nil),            // 213: fanout.catalog.v1.StoredPlan
+	(*v11.Access)(nil),                // 214: fanout.catalog.v1.Access
+	(*v11.FreezeException)(nil),       // 215: fanout.catalog.v1.FreezeException
+	(*v11.PullAccount)(nil),           // 216: fanout.catalog.v1.PullAccount
+	(*v11.PullSecret)(nil),            // 217: fanout.catalog.v1.PullSecret
+	(*v11.ReporterToken)(nil),         // 218: fanout.catalog.v1.ReporterToken
+	(*v11.JoinToken)(nil),             // 219: fanout.catalog.v1.JoinToken
+	(*v11.Budget)(nil),                // 220: fanout.catalog.v1.Budget
+	(*v11.GroupConfig)(nil),           // 221: fanout.catalog.v1.GroupConfig
+	(*v11.GroupConfigs)(nil),          // 222: fanout.catalog.v1.GroupConfigs
+	(*v11.RateOverride)(nil),          // 223: fanout.catalog.v1.RateOverride
+	(v12.Priority)(0),                 // 224: fanout.transfer.v1.Priority
+	(*v1.RecoveryOrder)(nil),          // 225: fanout.tree.v1.RecoveryOrder
+	(*ReportClusterRequest)(nil),      // 226: fanout.admin.v1.ReportClusterRequest
+	(*RunningRequest)(nil),            // 227: fanout.admin.v1.RunningRequest
+	(*ReportClusterResponse)(nil),     // 228: fanout.admin.v1.ReportClusterResponse
+	(*RunningResponse)(nil),           // 229: fanout.admin.v1.RunningResponse
 }
 var file_fanout_admin_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: fanout.admin.v1.ProbeRegistryRequest.member:type_name -> fanout.admin.v1.RegistryUser
 	2,   // 1: fanout.admin.v1.ProbeRegistryResponse.member:type_name -> fanout.admin.v1.RegistryUser
 	7,   // 2: fanout.admin.v1.ReceiptsResponse.receipts:type_name -> fanout.admin.v1.DeliveryReceipt
-	183, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
-	184, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
+	185, // 3: fanout.admin.v1.DeliveryReceipt.refusal:type_name -> fanout.tree.v1.Trouble
+	186, // 4: fanout.admin.v1.PublishRequest.pin_for:type_name -> google.protobuf.Duration
 	9,   // 5: fanout.admin.v1.PublishRequest.goal:type_name -> fanout.admin.v1.WaitGoal
 	20,  // 6: fanout.admin.v1.PublishResponse.where:type_name -> fanout.admin.v1.SiteRef
-	185, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
-	185, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
-	186, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	186, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
+	187, // 7: fanout.admin.v1.PublishResponse.target:type_name -> fanout.catalog.v1.Descriptor
+	187, // 8: fanout.admin.v1.PublishResponse.referrers:type_name -> fanout.catalog.v1.Descriptor
+	188, // 9: fanout.admin.v1.PublishResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	188, // 10: fanout.admin.v1.TreeResponse.as_of:type_name -> google.protobuf.Timestamp
 	13,  // 11: fanout.admin.v1.TreeResponse.groups:type_name -> fanout.admin.v1.TreeGroup
-	187, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	188, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	189, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	186, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
+	189, // 12: fanout.admin.v1.TreeResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	190, // 13: fanout.admin.v1.TreeResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	191, // 14: fanout.admin.v1.TreeResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	188, // 15: fanout.admin.v1.TreeResponse.access_open_since:type_name -> google.protobuf.Timestamp
 	16,  // 16: fanout.admin.v1.TreeGroup.members:type_name -> fanout.admin.v1.TreeMember
-	186, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
-	174, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
-	190, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
-	186, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
+	188, // 17: fanout.admin.v1.TreeGroup.last_contact:type_name -> google.protobuf.Timestamp
+	175, // 18: fanout.admin.v1.TreeGroup.labels:type_name -> fanout.admin.v1.TreeGroup.LabelsEntry
+	192, // 19: fanout.admin.v1.TreeGroup.freeze:type_name -> fanout.catalog.v1.Freeze
+	188, // 20: fanout.admin.v1.TreeGroup.detached_since:type_name -> google.protobuf.Timestamp
 	14,  // 21: fanout.admin.v1.TreeGroup.mixed_projects:type_name -> fanout.admin.v1.MixedProject
 	15,  // 22: fanout.admin.v1.TreeGroup.lost_tags:type_name -> fanout.admin.v1.LostTags
-	186, // 23: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
-	186, // 24: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
-	191, // 25: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
-	191, // 26: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
-	186, // 27: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
-	186, // 28: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
-	183, // 29: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
-	186, // 30: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
-	192, // 31: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	193, // 32: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
-	194, // 33: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
-	186, // 34: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
-	195, // 35: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
-	196, // 36: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	183, // 37: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
-	197, // 38: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	186, // 39: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
-	20,  // 40: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	187, // 41: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
-	188, // 42: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	189, // 43: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	19,  // 44: fanout.admin.v1.WhereResponse.running:type_name -> fanout.admin.v1.GroupRunning
-	198, // 45: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
-	175, // 46: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
-	186, // 47: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
-	186, // 48: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
-	183, // 49: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
-	186, // 50: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
-	196, // 51: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	186, // 52: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
-	23,  // 53: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
-	20,  // 54: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
-	183, // 55: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
-	186, // 56: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
-	26,  // 57: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
-	188, // 58: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
-	196, // 59: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
-	196, // 60: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	186, // 61: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
-	186, // 62: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
-	183, // 63: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
-	199, // 64: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
-	186, // 65: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
-	186, // 66: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
-	27,  // 67: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
-	196, // 68: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	186, // 69: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
-	186, // 70: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
-	30,  // 71: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	31,  // 72: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
-	186, // 73: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
-	186, // 74: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
-	13,  // 75: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
-	200, // 76: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
-	13,  // 77: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
-	22,  // 78: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
-	201, // 79: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
-	20,  // 80: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
-	55,  // 81: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	202, // 82: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	203, // 83: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
-	37,  // 84: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
-	42,  // 85: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
-	30,  // 86: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
-	201, // 87: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
-	204, // 88: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	205, // 89: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	159, // 90: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
-	186, // 91: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
-	186, // 92: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
-	186, // 93: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
-	186, // 94: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
-	196, // 95: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
-	186, // 96: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
-	184, // 97: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
-	206, // 98: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
-	186, // 99: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
-	186, // 100: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
-	186, // 101: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
-	176, // 102: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
-	42,  // 103: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	186, // 104: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
-	186, // 105: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
-	186, // 106: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
-	186, // 107: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
-	186, // 108: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
-	48,  // 109: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
-	102, // 110: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	55,  // 111: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
-	56,  // 112: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
-	56,  // 113: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
-	186, // 114: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
-	56,  // 115: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
-	186, // 116: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
-	62,  // 117: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
-	61,  // 118: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
-	186, // 119: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
-	42,  // 120: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
-	42,  // 121: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
-	204, // 122: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
-	207, // 123: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	200, // 124: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
-	200, // 125: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
-	208, // 126: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
-	200, // 127: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
-	85,  // 128: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
-	86,  // 129: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
-	87,  // 130: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
-	88,  // 131: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
-	96,  // 132: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
-	177, // 133: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
-	95,  // 134: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
-	90,  // 135: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
-	209, // 136: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
-	202, // 137: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	103, // 138: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
-	101, // 139: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
-	102, // 140: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
-	99,  // 141: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
-	186, // 142: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
-	100, // 143: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
-	178, // 144: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
-	186, // 145: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
-	96,  // 146: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
-	107, // 147: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
-	96,  // 148: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
-	202, // 149: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
-	186, // 150: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
-	112, // 151: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
-	179, // 152: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
-	111, // 153: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
-	180, // 154: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
-	181, // 155: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
-	20,  // 156: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
-	202, // 157: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
-	203, // 158: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	203, // 159: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
-	203, // 160: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
-	210, // 161: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	210, // 162: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
-	211, // 163: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
-	211, // 164: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
-	211, // 165: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
-	186, // 166: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
-	186, // 167: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
-	186, // 168: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
-	212, // 169: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
-	190, // 170: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
-	182, // 171: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
-	190, // 172: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
-	213, // 173: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
-	213, // 174: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
-	184, // 175: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
-	184, // 176: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
-	214, // 177: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
-	215, // 178: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
-	215, // 179: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
-	214, // 180: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
-	216, // 181: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	216, // 182: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	203, // 183: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
-	149, // 184: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
-	217, // 185: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
-	211, // 186: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
-	151, // 187: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
-	154, // 188: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	160, // 189: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
-	117, // 190: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
-	121, // 191: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
-	126, // 192: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
-	157, // 193: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
-	154, // 194: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
-	218, // 195: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	218, // 196: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
-	216, // 197: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
-	216, // 198: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
-	219, // 199: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
-	219, // 200: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
-	186, // 201: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
-	166, // 202: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
-	31,  // 203: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
-	167, // 204: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
-	167, // 205: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
-	168, // 206: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
-	169, // 207: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
-	186, // 208: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
-	219, // 209: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
-	220, // 210: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
-	186, // 211: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
-	186, // 212: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
-	221, // 213: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
-	207, // 214: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
-	186, // 215: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
-	100, // 216: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
-	186, // 217: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
-	8,   // 218: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
-	11,  // 219: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
-	17,  // 220: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
-	21,  // 221: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
-	24,  // 222: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
-	28,  // 223: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
-	164, // 224: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
-	146, // 225: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
-	155, // 226: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
-	157, // 227: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
-	148, // 228: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
-	152, // 229: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
-	160, // 230: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
-	162, // 231: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
-	32,  // 232: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
-	34,  // 233: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
-	36,  // 234: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
-	38,  // 235: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
-	40,  // 236: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
-	43,  // 237: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
-	47,  // 238: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
-	49,  // 239: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
-	51,  // 240: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
-	53,  // 241: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
-	57,  // 242: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
-	59,  // 243: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
-	63,  // 244: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
-	65,  // 245: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
-	67,  // 246: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
-	69,  // 247: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
-	73,  // 248: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
-	71,  // 249: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
-	75,  // 250: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
-	77,  // 251: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
-	79,  // 252: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
-	172, // 253: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
-	170, // 254: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
-	45,  // 255: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
-	97,  // 256: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
-	109, // 257: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
-	113, // 258: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
-	115, // 259: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
-	117, // 260: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
-	119, // 261: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
-	121, // 262: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
-	123, // 263: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
-	126, // 264: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
-	128, // 265: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
-	132, // 266: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
-	133, // 267: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
-	135, // 268: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
-	138, // 269: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
-	140, // 270: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
-	142, // 271: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
-	144, // 272: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
-	130, // 273: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
-	81,  // 274: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
-	83,  // 275: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
-	89,  // 276: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
-	91,  // 277: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
-	93,  // 278: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
-	106, // 279: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
-	104, // 280: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
-	5,   // 281: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
-	3,   // 282: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
-	0,   // 283: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
-	222, // 284: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
-	223, // 285: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
-	10,  // 286: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
-	12,  // 287: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
-	18,  // 288: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
-	22,  // 289: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
-	25,  // 290: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
-	29,  // 291: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
-	165, // 292: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
-	147, // 293: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
-	156, // 294: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
-	158, // 295: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
-	150, // 296: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
-	153, // 297: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
-	161, // 298: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
-	163, // 299: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
-	33,  // 300: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
-	35,  // 301: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
-	37,  // 302: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
-	39,  // 303: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
-	41,  // 304: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
-	44,  // 305: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
-	48,  // 306: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
-	50,  // 307: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
-	52,  // 308: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
-	54,  // 309: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
-	58,  // 310: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
-	60,  // 311: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
-	64,  // 312: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
-	66,  // 313: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
-	68,  // 314: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
-	70,  // 315: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
-	74,  // 316: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
-	72,  // 317: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
-	76,  // 318: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
-	78,  // 319: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
-	80,  // 320: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
-	173, // 321: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
-	171, // 322: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
-	46,  // 323: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
-	98,  // 324: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
-	110, // 325: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
-	114, // 326: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
-	116, // 327: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
-	118, // 328: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
-	120, // 329: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
-	122, // 330: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
-	124, // 331: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
-	127, // 332: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
-	129, // 333: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
-	137, // 334: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
-	134, // 335: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
-	136, // 336: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
-	139, // 337: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
-	141, // 338: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
-	143, // 339: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
-	145, // 340: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
-	131, // 341: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
-	82,  // 342: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
-	84,  // 343: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
-	90,  // 344: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
-	92,  // 345: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
-	94,  // 346: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
-	108, // 347: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
-	105, // 348: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
-	6,   // 349: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
-	4,   // 350: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
-	1,   // 351: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
-	224, // 352: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
-	225, // 353: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
-	286, // [286:354] is the sub-list for method output_type
-	218, // [218:286] is the sub-list for method input_type
-	218, // [218:218] is the sub-list for extension type_name
-	218, // [218:218] is the sub-list for extension extendee
-	0,   // [0:218] is the sub-list for field type_name
+	188, // 23: fanout.admin.v1.LostTags.since:type_name -> google.protobuf.Timestamp
+	188, // 24: fanout.admin.v1.TreeMember.last_contact:type_name -> google.protobuf.Timestamp
+	193, // 25: fanout.admin.v1.TreeMember.disk:type_name -> fanout.tree.v1.Disk
+	193, // 26: fanout.admin.v1.TreeMember.registry_disk:type_name -> fanout.tree.v1.Disk
+	188, // 27: fanout.admin.v1.TreeMember.certificate_expires:type_name -> google.protobuf.Timestamp
+	188, // 28: fanout.admin.v1.TreeMember.existing_since:type_name -> google.protobuf.Timestamp
+	185, // 29: fanout.admin.v1.TreeMember.trouble:type_name -> fanout.tree.v1.Trouble
+	188, // 30: fanout.admin.v1.TreeMember.registry_open_since:type_name -> google.protobuf.Timestamp
+	194, // 31: fanout.admin.v1.TreeMember.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	195, // 32: fanout.admin.v1.TreeMember.shadow:type_name -> fanout.tree.v1.Shadow
+	196, // 33: fanout.admin.v1.TreeMember.registry_names:type_name -> fanout.tree.v1.RegistryName
+	188, // 34: fanout.admin.v1.TreeMember.since:type_name -> google.protobuf.Timestamp
+	197, // 35: fanout.admin.v1.TreeMember.expiries:type_name -> fanout.tree.v1.Expiry
+	198, // 36: fanout.admin.v1.TreeMember.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	185, // 37: fanout.admin.v1.TreeMember.other_troubles:type_name -> fanout.tree.v1.Trouble
+	199, // 38: fanout.admin.v1.TreeMember.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	200, // 39: fanout.admin.v1.TreeMember.robots:type_name -> fanout.tree.v1.RobotDifference
+	188, // 40: fanout.admin.v1.WhereResponse.as_of:type_name -> google.protobuf.Timestamp
+	20,  // 41: fanout.admin.v1.WhereResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	189, // 42: fanout.admin.v1.WhereResponse.cut_off:type_name -> fanout.tree.v1.CutOff
+	190, // 43: fanout.admin.v1.WhereResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	191, // 44: fanout.admin.v1.WhereResponse.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	19,  // 45: fanout.admin.v1.WhereResponse.running:type_name -> fanout.admin.v1.GroupRunning
+	201, // 46: fanout.admin.v1.GroupRunning.running:type_name -> fanout.catalog.v1.Running
+	176, // 47: fanout.admin.v1.GroupRunning.versions:type_name -> fanout.admin.v1.GroupRunning.VersionsEntry
+	188, // 48: fanout.admin.v1.SiteRef.since:type_name -> google.protobuf.Timestamp
+	188, // 49: fanout.admin.v1.SiteRef.next_attempt:type_name -> google.protobuf.Timestamp
+	185, // 50: fanout.admin.v1.SiteRef.trouble:type_name -> fanout.tree.v1.Trouble
+	188, // 51: fanout.admin.v1.SiteRef.last_seen:type_name -> google.protobuf.Timestamp
+	198, // 52: fanout.admin.v1.SiteRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	188, // 53: fanout.admin.v1.PendingResponse.as_of:type_name -> google.protobuf.Timestamp
+	23,  // 54: fanout.admin.v1.PendingResponse.refs:type_name -> fanout.admin.v1.PendingAtSite
+	20,  // 55: fanout.admin.v1.PendingAtSite.at:type_name -> fanout.admin.v1.SiteRef
+	185, // 56: fanout.admin.v1.PendingAtSite.trouble:type_name -> fanout.tree.v1.Trouble
+	188, // 57: fanout.admin.v1.WhyResponse.as_of:type_name -> google.protobuf.Timestamp
+	26,  // 58: fanout.admin.v1.WhyResponse.hops:type_name -> fanout.admin.v1.WhyHop
+	190, // 59: fanout.admin.v1.WhyResponse.unpublished:type_name -> fanout.tree.v1.PendingRef
+	198, // 60: fanout.admin.v1.WhyResponse.answer_sentence:type_name -> fanout.tree.v1.Sentence
+	198, // 61: fanout.admin.v1.WhyResponse.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	188, // 62: fanout.admin.v1.WhyHop.detached_since:type_name -> google.protobuf.Timestamp
+	188, // 63: fanout.admin.v1.WhyHop.since:type_name -> google.protobuf.Timestamp
+	185, // 64: fanout.admin.v1.WhyHop.trouble:type_name -> fanout.tree.v1.Trouble
+	202, // 65: fanout.admin.v1.WhyHop.blob:type_name -> fanout.tree.v1.BlobProgress
+	188, // 66: fanout.admin.v1.WhyHop.next_attempt:type_name -> google.protobuf.Timestamp
+	188, // 67: fanout.admin.v1.WhyHop.last_contact:type_name -> google.protobuf.Timestamp
+	27,  // 68: fanout.admin.v1.WhyHop.receipt:type_name -> fanout.admin.v1.Receipt
+	198, // 69: fanout.admin.v1.WhyHop.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	188, // 70: fanout.admin.v1.Receipt.at:type_name -> google.protobuf.Timestamp
+	188, // 71: fanout.admin.v1.TopResponse.as_of:type_name -> google.protobuf.Timestamp
+	30,  // 72: fanout.admin.v1.TopResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	31,  // 73: fanout.admin.v1.TopResponse.absent:type_name -> fanout.admin.v1.Absent
+	188, // 74: fanout.admin.v1.Transfer.since:type_name -> google.protobuf.Timestamp
+	188, // 75: fanout.admin.v1.DescribeResponse.as_of:type_name -> google.protobuf.Timestamp
+	13,  // 76: fanout.admin.v1.DescribeResponse.group:type_name -> fanout.admin.v1.TreeGroup
+	203, // 77: fanout.admin.v1.DescribeResponse.demand:type_name -> fanout.catalog.v1.Scope
+	13,  // 78: fanout.admin.v1.DescribeResponse.children:type_name -> fanout.admin.v1.TreeGroup
+	22,  // 79: fanout.admin.v1.DescribeResponse.pending:type_name -> fanout.admin.v1.PendingResponse
+	204, // 80: fanout.admin.v1.DescribeResponse.record:type_name -> fanout.catalog.v1.Record
+	20,  // 81: fanout.admin.v1.DescribeResponse.sites:type_name -> fanout.admin.v1.SiteRef
+	55,  // 82: fanout.admin.v1.DescribeResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	205, // 83: fanout.admin.v1.DescribeResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	206, // 84: fanout.admin.v1.DescribeResponse.policy:type_name -> fanout.catalog.v1.Policy
+	37,  // 85: fanout.admin.v1.DescribeResponse.events:type_name -> fanout.admin.v1.EventsResponse
+	42,  // 86: fanout.admin.v1.DescribeResponse.servers:type_name -> fanout.admin.v1.MemberInfo
+	30,  // 87: fanout.admin.v1.DescribeResponse.transfers:type_name -> fanout.admin.v1.Transfer
+	204, // 88: fanout.admin.v1.DescribeResponse.shown:type_name -> fanout.catalog.v1.Record
+	207, // 89: fanout.admin.v1.DescribeResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	208, // 90: fanout.admin.v1.DescribeResponse.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	160, // 91: fanout.admin.v1.DescribeResponse.values:type_name -> fanout.admin.v1.GroupValue
+	188, // 92: fanout.admin.v1.ImagesResponse.published_at:type_name -> google.protobuf.Timestamp
+	188, // 93: fanout.admin.v1.ImagesResponse.pinned_until:type_name -> google.protobuf.Timestamp
+	188, // 94: fanout.admin.v1.EventsResponse.time:type_name -> google.protobuf.Timestamp
+	188, // 95: fanout.admin.v1.EventsResponse.first:type_name -> google.protobuf.Timestamp
+	198, // 96: fanout.admin.v1.EventsResponse.message_sentence:type_name -> fanout.tree.v1.Sentence
+	188, // 97: fanout.admin.v1.EpisodesRequest.since:type_name -> google.protobuf.Timestamp
+	186, // 98: fanout.admin.v1.EpisodesRequest.last:type_name -> google.protobuf.Duration
+	209, // 99: fanout.admin.v1.EpisodesResponse.episodes:type_name -> fanout.catalog.v1.Episode
+	188, // 100: fanout.admin.v1.EpisodesResponse.since:type_name -> google.protobuf.Timestamp
+	188, // 101: fanout.admin.v1.EpisodesResponse.as_of:type_name -> google.protobuf.Timestamp
+	188, // 102: fanout.admin.v1.EpisodesResponse.recorded_since:type_name -> google.protobuf.Timestamp
+	177, // 103: fanout.admin.v1.EpisodesResponse.group_recorded_since:type_name -> fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry
+	42,  // 104: fanout.admin.v1.MembersResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	188, // 105: fanout.admin.v1.VersionResponse.now:type_name -> google.protobuf.Timestamp
+	188, // 106: fanout.admin.v1.VersionResponse.machine_time:type_name -> google.protobuf.Timestamp
+	188, // 107: fanout.admin.v1.AcceptClockResponse.now:type_name -> google.protobuf.Timestamp
+	188, // 108: fanout.admin.v1.UnpublishResponse.undo_until:type_name -> google.protobuf.Timestamp
+	188, // 109: fanout.admin.v1.UnpublishResponse.deleted_at:type_name -> google.protobuf.Timestamp
+	48,  // 110: fanout.admin.v1.PurgeResponse.deletion:type_name -> fanout.admin.v1.UnpublishResponse
+	102, // 111: fanout.admin.v1.UndoResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	55,  // 112: fanout.admin.v1.ConflictsResponse.conflicts:type_name -> fanout.admin.v1.ConflictInfo
+	56,  // 113: fanout.admin.v1.ConflictInfo.loser:type_name -> fanout.admin.v1.ConflictSide
+	56,  // 114: fanout.admin.v1.ConflictInfo.winner:type_name -> fanout.admin.v1.ConflictSide
+	188, // 115: fanout.admin.v1.ConflictInfo.noted_at:type_name -> google.protobuf.Timestamp
+	56,  // 116: fanout.admin.v1.ConflictInfo.now:type_name -> fanout.admin.v1.ConflictSide
+	188, // 117: fanout.admin.v1.ConflictSide.pushed_at:type_name -> google.protobuf.Timestamp
+	62,  // 118: fanout.admin.v1.DeletionsResponse.deletions:type_name -> fanout.admin.v1.DeletionInfo
+	61,  // 119: fanout.admin.v1.DeletionsResponse.subscriptions:type_name -> fanout.admin.v1.WaitingSubscription
+	188, // 120: fanout.admin.v1.DeletionInfo.noted_at:type_name -> google.protobuf.Timestamp
+	42,  // 121: fanout.admin.v1.AddMemberResponse.member:type_name -> fanout.admin.v1.MemberInfo
+	42,  // 122: fanout.admin.v1.AddMemberResponse.members:type_name -> fanout.admin.v1.MemberInfo
+	207, // 123: fanout.admin.v1.AddMemberResponse.settings:type_name -> fanout.catalog.v1.GroupSettings
+	210, // 124: fanout.admin.v1.RestoreCatalogResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	203, // 125: fanout.admin.v1.ViewRequest.within:type_name -> fanout.catalog.v1.Scope
+	203, // 126: fanout.admin.v1.ViewResponse.scope:type_name -> fanout.catalog.v1.Scope
+	211, // 127: fanout.admin.v1.ViewResponse.partial:type_name -> fanout.catalog.v1.Partial
+	203, // 128: fanout.admin.v1.VerifyRequest.within:type_name -> fanout.catalog.v1.Scope
+	85,  // 129: fanout.admin.v1.VerifyResponse.progress:type_name -> fanout.admin.v1.VerifyProgress
+	86,  // 130: fanout.admin.v1.VerifyResponse.ref:type_name -> fanout.admin.v1.VerifiedRef
+	87,  // 131: fanout.admin.v1.VerifyResponse.difference:type_name -> fanout.admin.v1.Difference
+	88,  // 132: fanout.admin.v1.VerifyResponse.done:type_name -> fanout.admin.v1.VerifyDone
+	96,  // 133: fanout.admin.v1.DoctorResponse.checks:type_name -> fanout.admin.v1.Check
+	178, // 134: fanout.admin.v1.DoctorResponse.settings:type_name -> fanout.admin.v1.DoctorResponse.SettingsEntry
+	95,  // 135: fanout.admin.v1.DoctorResponse.essentials:type_name -> fanout.admin.v1.Essential
+	90,  // 136: fanout.admin.v1.ExamineResponse.sites:type_name -> fanout.admin.v1.DoctorResponse
+	212, // 137: fanout.admin.v1.StartRolloutRequest.release:type_name -> fanout.catalog.v1.ReleaseFile
+	205, // 138: fanout.admin.v1.StartRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	103, // 139: fanout.admin.v1.StartRolloutResponse.preflight:type_name -> fanout.admin.v1.PreflightSite
+	101, // 140: fanout.admin.v1.StartRolloutResponse.versions:type_name -> fanout.admin.v1.VersionChange
+	102, // 141: fanout.admin.v1.StartRolloutResponse.rolled_back:type_name -> fanout.admin.v1.RolledBack
+	99,  // 142: fanout.admin.v1.StartRolloutResponse.superseded:type_name -> fanout.admin.v1.SupersededRollout
+	188, // 143: fanout.admin.v1.ImageVersion.created:type_name -> google.protobuf.Timestamp
+	100, // 144: fanout.admin.v1.VersionChange.to:type_name -> fanout.admin.v1.ImageVersion
+	179, // 145: fanout.admin.v1.VersionChange.now:type_name -> fanout.admin.v1.VersionChange.Now
+	188, // 146: fanout.admin.v1.RolledBack.at:type_name -> google.protobuf.Timestamp
+	96,  // 147: fanout.admin.v1.PreflightSite.checks:type_name -> fanout.admin.v1.Check
+	106, // 148: fanout.admin.v1.RegistryAuthorityResponse.logins:type_name -> fanout.admin.v1.NodeLogins
+	108, // 149: fanout.admin.v1.ReadyRequest.needs:type_name -> fanout.admin.v1.Need
+	96,  // 150: fanout.admin.v1.ReadyResponse.checks:type_name -> fanout.admin.v1.Check
+	205, // 151: fanout.admin.v1.RolloutsResponse.rollouts:type_name -> fanout.catalog.v1.Rollout
+	188, // 152: fanout.admin.v1.RolloutsResponse.as_of:type_name -> google.protobuf.Timestamp
+	113, // 153: fanout.admin.v1.RolloutsResponse.sites:type_name -> fanout.admin.v1.RolloutSite
+	180, // 154: fanout.admin.v1.RolloutsResponse.shared:type_name -> fanout.admin.v1.RolloutsResponse.SharedEntry
+	112, // 155: fanout.admin.v1.RolloutsResponse.regional:type_name -> fanout.admin.v1.RegionalRollout
+	181, // 156: fanout.admin.v1.RegionalRollout.refs:type_name -> fanout.admin.v1.RegionalRollout.Ref
+	182, // 157: fanout.admin.v1.RegionalRollout.groups:type_name -> fanout.admin.v1.RegionalRollout.GroupsEntry
+	20,  // 158: fanout.admin.v1.RolloutSite.refs:type_name -> fanout.admin.v1.SiteRef
+	205, // 159: fanout.admin.v1.SteerRolloutResponse.rollout:type_name -> fanout.catalog.v1.Rollout
+	206, // 160: fanout.admin.v1.PoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	206, // 161: fanout.admin.v1.SetPoliciesRequest.policies:type_name -> fanout.catalog.v1.Policy
+	206, // 162: fanout.admin.v1.SetPoliciesResponse.policies:type_name -> fanout.catalog.v1.Policy
+	213, // 163: fanout.admin.v1.PlansResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	213, // 164: fanout.admin.v1.SetPlanResponse.plans:type_name -> fanout.catalog.v1.StoredPlan
+	214, // 165: fanout.admin.v1.AccessResponse.access:type_name -> fanout.catalog.v1.Access
+	214, // 166: fanout.admin.v1.SetAccessRequest.access:type_name -> fanout.catalog.v1.Access
+	214, // 167: fanout.admin.v1.SetAccessResponse.access:type_name -> fanout.catalog.v1.Access
+	188, // 168: fanout.admin.v1.CallsRequest.since:type_name -> google.protobuf.Timestamp
+	188, // 169: fanout.admin.v1.CallsResponse.time:type_name -> google.protobuf.Timestamp
+	188, // 170: fanout.admin.v1.SetFreezeRequest.until:type_name -> google.protobuf.Timestamp
+	215, // 171: fanout.admin.v1.SetFreezeRequest.exception:type_name -> fanout.catalog.v1.FreezeException
+	192, // 172: fanout.admin.v1.SetFreezeResponse.freeze:type_name -> fanout.catalog.v1.Freeze
+	183, // 173: fanout.admin.v1.SetFreezeResponse.shorter:type_name -> fanout.admin.v1.SetFreezeResponse.Shorter
+	192, // 174: fanout.admin.v1.SetFreezeResponse.above:type_name -> fanout.catalog.v1.Freeze
+	216, // 175: fanout.admin.v1.PullAccountsResponse.accounts:type_name -> fanout.catalog.v1.PullAccount
+	217, // 176: fanout.admin.v1.PullAccountsResponse.secret:type_name -> fanout.catalog.v1.PullSecret
+	184, // 177: fanout.admin.v1.PullAccountsResponse.revoked_until:type_name -> fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry
+	216, // 178: fanout.admin.v1.ChangePullAccountResponse.account:type_name -> fanout.catalog.v1.PullAccount
+	186, // 179: fanout.admin.v1.CreateTokenRequest.valid:type_name -> google.protobuf.Duration
+	186, // 180: fanout.admin.v1.CreateTokenRequest.certificate_lifetime:type_name -> google.protobuf.Duration
+	218, // 181: fanout.admin.v1.CreateTokenRequest.reporter:type_name -> fanout.catalog.v1.ReporterToken
+	219, // 182: fanout.admin.v1.CreateTokenResponse.token:type_name -> fanout.catalog.v1.JoinToken
+	219, // 183: fanout.admin.v1.TokensResponse.tokens:type_name -> fanout.catalog.v1.JoinToken
+	218, // 184: fanout.admin.v1.TokensResponse.reporters:type_name -> fanout.catalog.v1.ReporterToken
+	220, // 185: fanout.admin.v1.BudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	220, // 186: fanout.admin.v1.ApplySettingsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	206, // 187: fanout.admin.v1.ApplySettingsRequest.policies:type_name -> fanout.catalog.v1.Policy
+	150, // 188: fanout.admin.v1.ApplySettingsRequest.plans:type_name -> fanout.admin.v1.PlanDocument
+	221, // 189: fanout.admin.v1.ApplySettingsRequest.groups:type_name -> fanout.catalog.v1.GroupConfig
+	214, // 190: fanout.admin.v1.ApplySettingsRequest.access:type_name -> fanout.catalog.v1.Access
+	152, // 191: fanout.admin.v1.ApplySettingsResponse.changes:type_name -> fanout.admin.v1.SettingChange
+	155, // 192: fanout.admin.v1.ApplySettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	161, // 193: fanout.admin.v1.CheckSettingsRequest.budgets:type_name -> fanout.admin.v1.SetBudgetsRequest
+	118, // 194: fanout.admin.v1.CheckSettingsRequest.policies:type_name -> fanout.admin.v1.SetPoliciesRequest
+	122, // 195: fanout.admin.v1.CheckSettingsRequest.plans:type_name -> fanout.admin.v1.SetPlanRequest
+	127, // 196: fanout.admin.v1.CheckSettingsRequest.access:type_name -> fanout.admin.v1.SetAccessRequest
+	158, // 197: fanout.admin.v1.CheckSettingsRequest.groups:type_name -> fanout.admin.v1.SetGroupConfigsRequest
+	155, // 198: fanout.admin.v1.CheckSettingsResponse.effects:type_name -> fanout.admin.v1.GroupEffect
+	222, // 199: fanout.admin.v1.GroupConfigsResponse.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	222, // 200: fanout.admin.v1.SetGroupConfigsRequest.configs:type_name -> fanout.catalog.v1.GroupConfigs
+	220, // 201: fanout.admin.v1.SetBudgetsRequest.budgets:type_name -> fanout.catalog.v1.Budget
+	220, // 202: fanout.admin.v1.SetBudgetsResponse.budgets:type_name -> fanout.catalog.v1.Budget
+	223, // 203: fanout.admin.v1.OverrideRateRequest.override:type_name -> fanout.catalog.v1.RateOverride
+	223, // 204: fanout.admin.v1.OverrideRateResponse.override:type_name -> fanout.catalog.v1.RateOverride
+	188, // 205: fanout.admin.v1.LinksResponse.as_of:type_name -> google.protobuf.Timestamp
+	167, // 206: fanout.admin.v1.LinksResponse.links:type_name -> fanout.admin.v1.Link
+	31,  // 207: fanout.admin.v1.LinksResponse.absent:type_name -> fanout.admin.v1.Absent
+	168, // 208: fanout.admin.v1.Link.budget:type_name -> fanout.admin.v1.LinkBudget
+	168, // 209: fanout.admin.v1.Link.children:type_name -> fanout.admin.v1.LinkBudget
+	169, // 210: fanout.admin.v1.Link.backlog:type_name -> fanout.admin.v1.LinkBacklog
+	170, // 211: fanout.admin.v1.Link.day:type_name -> fanout.admin.v1.LinkSample
+	188, // 212: fanout.admin.v1.LinkBudget.next_change:type_name -> google.protobuf.Timestamp
+	223, // 213: fanout.admin.v1.LinkBudget.override:type_name -> fanout.catalog.v1.RateOverride
+	224, // 214: fanout.admin.v1.LinkBacklog.priority:type_name -> fanout.transfer.v1.Priority
+	188, // 215: fanout.admin.v1.LinkBacklog.done_at:type_name -> google.protobuf.Timestamp
+	188, // 216: fanout.admin.v1.LinkSample.start:type_name -> google.protobuf.Timestamp
+	225, // 217: fanout.admin.v1.FinishRestoreRequest.order:type_name -> fanout.tree.v1.RecoveryOrder
+	210, // 218: fanout.admin.v1.FinishRestoreResponse.report:type_name -> fanout.tree.v1.RecoveryReport
+	188, // 219: fanout.admin.v1.EpisodesResponse.GroupRecordedSinceEntry.value:type_name -> google.protobuf.Timestamp
+	100, // 220: fanout.admin.v1.VersionChange.Now.image:type_name -> fanout.admin.v1.ImageVersion
+	188, // 221: fanout.admin.v1.SetFreezeResponse.Shorter.until:type_name -> google.protobuf.Timestamp
+	188, // 222: fanout.admin.v1.PullAccountsResponse.RevokedUntilEntry.value:type_name -> google.protobuf.Timestamp
+	8,   // 223: fanout.admin.v1.AdminService.Publish:input_type -> fanout.admin.v1.PublishRequest
+	11,  // 224: fanout.admin.v1.AdminService.Tree:input_type -> fanout.admin.v1.TreeRequest
+	17,  // 225: fanout.admin.v1.AdminService.Where:input_type -> fanout.admin.v1.WhereRequest
+	21,  // 226: fanout.admin.v1.AdminService.Pending:input_type -> fanout.admin.v1.PendingRequest
+	24,  // 227: fanout.admin.v1.AdminService.Why:input_type -> fanout.admin.v1.WhyRequest
+	28,  // 228: fanout.admin.v1.AdminService.Top:input_type -> fanout.admin.v1.TopRequest
+	165, // 229: fanout.admin.v1.AdminService.Links:input_type -> fanout.admin.v1.LinksRequest
+	147, // 230: fanout.admin.v1.AdminService.Budgets:input_type -> fanout.admin.v1.BudgetsRequest
+	156, // 231: fanout.admin.v1.AdminService.GroupConfigs:input_type -> fanout.admin.v1.GroupConfigsRequest
+	158, // 232: fanout.admin.v1.AdminService.SetGroupConfigs:input_type -> fanout.admin.v1.SetGroupConfigsRequest
+	149, // 233: fanout.admin.v1.AdminService.ApplySettings:input_type -> fanout.admin.v1.ApplySettingsRequest
+	153, // 234: fanout.admin.v1.AdminService.CheckSettings:input_type -> fanout.admin.v1.CheckSettingsRequest
+	161, // 235: fanout.admin.v1.AdminService.SetBudgets:input_type -> fanout.admin.v1.SetBudgetsRequest
+	163, // 236: fanout.admin.v1.AdminService.OverrideRate:input_type -> fanout.admin.v1.OverrideRateRequest
+	32,  // 237: fanout.admin.v1.AdminService.Describe:input_type -> fanout.admin.v1.DescribeRequest
+	34,  // 238: fanout.admin.v1.AdminService.Images:input_type -> fanout.admin.v1.ImagesRequest
+	36,  // 239: fanout.admin.v1.AdminService.Events:input_type -> fanout.admin.v1.EventsRequest
+	38,  // 240: fanout.admin.v1.AdminService.Episodes:input_type -> fanout.admin.v1.EpisodesRequest
+	40,  // 241: fanout.admin.v1.AdminService.Members:input_type -> fanout.admin.v1.MembersRequest
+	43,  // 242: fanout.admin.v1.AdminService.Version:input_type -> fanout.admin.v1.VersionRequest
+	47,  // 243: fanout.admin.v1.AdminService.Unpublish:input_type -> fanout.admin.v1.UnpublishRequest
+	49,  // 244: fanout.admin.v1.AdminService.Purge:input_type -> fanout.admin.v1.PurgeRequest
+	51,  // 245: fanout.admin.v1.AdminService.Undo:input_type -> fanout.admin.v1.UndoRequest
+	53,  // 246: fanout.admin.v1.AdminService.Conflicts:input_type -> fanout.admin.v1.ConflictsRequest
+	57,  // 247: fanout.admin.v1.AdminService.SettleConflict:input_type -> fanout.admin.v1.SettleConflictRequest
+	59,  // 248: fanout.admin.v1.AdminService.Deletions:input_type -> fanout.admin.v1.DeletionsRequest
+	63,  // 249: fanout.admin.v1.AdminService.AllowDeletions:input_type -> fanout.admin.v1.AllowDeletionsRequest
+	65,  // 250: fanout.admin.v1.AdminService.RestoreDeletions:input_type -> fanout.admin.v1.RestoreDeletionsRequest
+	67,  // 251: fanout.admin.v1.AdminService.AddMember:input_type -> fanout.admin.v1.AddMemberRequest
+	69,  // 252: fanout.admin.v1.AdminService.RemoveMember:input_type -> fanout.admin.v1.RemoveMemberRequest
+	73,  // 253: fanout.admin.v1.AdminService.Lead:input_type -> fanout.admin.v1.LeadRequest
+	71,  // 254: fanout.admin.v1.AdminService.ForgetGroup:input_type -> fanout.admin.v1.ForgetGroupRequest
+	75,  // 255: fanout.admin.v1.AdminService.SaveCatalog:input_type -> fanout.admin.v1.SaveCatalogRequest
+	77,  // 256: fanout.admin.v1.AdminService.RestoreCatalog:input_type -> fanout.admin.v1.RestoreCatalogRequest
+	79,  // 257: fanout.admin.v1.AdminService.AcceptEpoch:input_type -> fanout.admin.v1.AcceptEpochRequest
+	173, // 258: fanout.admin.v1.AdminService.FinishRestore:input_type -> fanout.admin.v1.FinishRestoreRequest
+	171, // 259: fanout.admin.v1.AdminService.CheckStandby:input_type -> fanout.admin.v1.CheckStandbyRequest
+	45,  // 260: fanout.admin.v1.AdminService.AcceptClock:input_type -> fanout.admin.v1.AcceptClockRequest
+	97,  // 261: fanout.admin.v1.AdminService.StartRollout:input_type -> fanout.admin.v1.StartRolloutRequest
+	110, // 262: fanout.admin.v1.AdminService.Rollouts:input_type -> fanout.admin.v1.RolloutsRequest
+	114, // 263: fanout.admin.v1.AdminService.SteerRollout:input_type -> fanout.admin.v1.SteerRolloutRequest
+	116, // 264: fanout.admin.v1.AdminService.Policies:input_type -> fanout.admin.v1.PoliciesRequest
+	118, // 265: fanout.admin.v1.AdminService.SetPolicies:input_type -> fanout.admin.v1.SetPoliciesRequest
+	120, // 266: fanout.admin.v1.AdminService.Plans:input_type -> fanout.admin.v1.PlansRequest
+	122, // 267: fanout.admin.v1.AdminService.SetPlan:input_type -> fanout.admin.v1.SetPlanRequest
+	124, // 268: fanout.admin.v1.AdminService.Access:input_type -> fanout.admin.v1.AccessRequest
+	127, // 269: fanout.admin.v1.AdminService.SetAccess:input_type -> fanout.admin.v1.SetAccessRequest
+	129, // 270: fanout.admin.v1.AdminService.Calls:input_type -> fanout.admin.v1.CallsRequest
+	133, // 271: fanout.admin.v1.AdminService.Revoke:input_type -> fanout.admin.v1.RevokeRequest
+	134, // 272: fanout.admin.v1.AdminService.PullAccounts:input_type -> fanout.admin.v1.PullAccountsRequest
+	136, // 273: fanout.admin.v1.AdminService.ChangePullAccount:input_type -> fanout.admin.v1.ChangePullAccountRequest
+	139, // 274: fanout.admin.v1.AdminService.TakeOver:input_type -> fanout.admin.v1.TakeOverRequest
+	141, // 275: fanout.admin.v1.AdminService.CreateToken:input_type -> fanout.admin.v1.CreateTokenRequest
+	143, // 276: fanout.admin.v1.AdminService.Tokens:input_type -> fanout.admin.v1.TokensRequest
+	145, // 277: fanout.admin.v1.AdminService.DeleteToken:input_type -> fanout.admin.v1.DeleteTokenRequest
+	131, // 278: fanout.admin.v1.AdminService.SetFreeze:input_type -> fanout.admin.v1.SetFreezeRequest
+	81,  // 279: fanout.admin.v1.AdminService.View:input_type -> fanout.admin.v1.ViewRequest
+	83,  // 280: fanout.admin.v1.AdminService.Verify:input_type -> fanout.admin.v1.VerifyRequest
+	89,  // 281: fanout.admin.v1.AdminService.Doctor:input_type -> fanout.admin.v1.DoctorRequest
+	91,  // 282: fanout.admin.v1.AdminService.Examine:input_type -> fanout.admin.v1.ExamineRequest
+	93,  // 283: fanout.admin.v1.AdminService.BugReport:input_type -> fanout.admin.v1.BugReportRequest
+	107, // 284: fanout.admin.v1.AdminService.Ready:input_type -> fanout.admin.v1.ReadyRequest
+	104, // 285: fanout.admin.v1.AdminService.RegistryAuthority:input_type -> fanout.admin.v1.RegistryAuthorityRequest
+	5,   // 286: fanout.admin.v1.AdminService.Receipts:input_type -> fanout.admin.v1.ReceiptsRequest
+	3,   // 287: fanout.admin.v1.AdminService.Unused:input_type -> fanout.admin.v1.UnusedRequest
+	0,   // 288: fanout.admin.v1.AdminService.ProbeRegistry:input_type -> fanout.admin.v1.ProbeRegistryRequest
+	226, // 289: fanout.admin.v1.AdminService.ReportCluster:input_type -> fanout.admin.v1.ReportClusterRequest
+	227, // 290: fanout.admin.v1.AdminService.Running:input_type -> fanout.admin.v1.RunningRequest
+	10,  // 291: fanout.admin.v1.AdminService.Publish:output_type -> fanout.admin.v1.PublishResponse
+	12,  // 292: fanout.admin.v1.AdminService.Tree:output_type -> fanout.admin.v1.TreeResponse
+	18,  // 293: fanout.admin.v1.AdminService.Where:output_type -> fanout.admin.v1.WhereResponse
+	22,  // 294: fanout.admin.v1.AdminService.Pending:output_type -> fanout.admin.v1.PendingResponse
+	25,  // 295: fanout.admin.v1.AdminService.Why:output_type -> fanout.admin.v1.WhyResponse
+	29,  // 296: fanout.admin.v1.AdminService.Top:output_type -> fanout.admin.v1.TopResponse
+	166, // 297: fanout.admin.v1.AdminService.Links:output_type -> fanout.admin.v1.LinksResponse
+	148, // 298: fanout.admin.v1.AdminService.Budgets:output_type -> fanout.admin.v1.BudgetsResponse
+	157, // 299: fanout.admin.v1.AdminService.GroupConfigs:output_type -> fanout.admin.v1.GroupConfigsResponse
+	159, // 300: fanout.admin.v1.AdminService.SetGroupConfigs:output_type -> fanout.admin.v1.SetGroupConfigsResponse
+	151, // 301: fanout.admin.v1.AdminService.ApplySettings:output_type -> fanout.admin.v1.ApplySettingsResponse
+	154, // 302: fanout.admin.v1.AdminService.CheckSettings:output_type -> fanout.admin.v1.CheckSettingsResponse
+	162, // 303: fanout.admin.v1.AdminService.SetBudgets:output_type -> fanout.admin.v1.SetBudgetsResponse
+	164, // 304: fanout.admin.v1.AdminService.OverrideRate:output_type -> fanout.admin.v1.OverrideRateResponse
+	33,  // 305: fanout.admin.v1.AdminService.Describe:output_type -> fanout.admin.v1.DescribeResponse
+	35,  // 306: fanout.admin.v1.AdminService.Images:output_type -> fanout.admin.v1.ImagesResponse
+	37,  // 307: fanout.admin.v1.AdminService.Events:output_type -> fanout.admin.v1.EventsResponse
+	39,  // 308: fanout.admin.v1.AdminService.Episodes:output_type -> fanout.admin.v1.EpisodesResponse
+	41,  // 309: fanout.admin.v1.AdminService.Members:output_type -> fanout.admin.v1.MembersResponse
+	44,  // 310: fanout.admin.v1.AdminService.Version:output_type -> fanout.admin.v1.VersionResponse
+	48,  // 311: fanout.admin.v1.AdminService.Unpublish:output_type -> fanout.admin.v1.UnpublishResponse
+	50,  // 312: fanout.admin.v1.AdminService.Purge:output_type -> fanout.admin.v1.PurgeResponse
+	52,  // 313: fanout.admin.v1.AdminService.Undo:output_type -> fanout.admin.v1.UndoResponse
+	54,  // 314: fanout.admin.v1.AdminService.Conflicts:output_type -> fanout.admin.v1.ConflictsResponse
+	58,  // 315: fanout.admin.v1.AdminService.SettleConflict:output_type -> fanout.admin.v1.SettleConflictResponse
+	60,  // 316: fanout.admin.v1.AdminService.Deletions:output_type -> fanout.admin.v1.DeletionsResponse
+	64,  // 317: fanout.admin.v1.AdminService.AllowDeletions:output_type -> fanout.admin.v1.AllowDeletionsResponse
+	66,  // 318: fanout.admin.v1.AdminService.RestoreDeletions:output_type -> fanout.admin.v1.RestoreDeletionsResponse
+	68,  // 319: fanout.admin.v1.AdminService.AddMember:output_type -> fanout.admin.v1.AddMemberResponse
+	70,  // 320: fanout.admin.v1.AdminService.RemoveMember:output_type -> fanout.admin.v1.RemoveMemberResponse
+	74,  // 321: fanout.admin.v1.AdminService.Lead:output_type -> fanout.admin.v1.LeadResponse
+	72,  // 322: fanout.admin.v1.AdminService.ForgetGroup:output_type -> fanout.admin.v1.ForgetGroupResponse
+	76,  // 323: fanout.admin.v1.AdminService.SaveCatalog:output_type -> fanout.admin.v1.SaveCatalogResponse
+	78,  // 324: fanout.admin.v1.AdminService.RestoreCatalog:output_type -> fanout.admin.v1.RestoreCatalogResponse
+	80,  // 325: fanout.admin.v1.AdminService.AcceptEpoch:output_type -> fanout.admin.v1.AcceptEpochResponse
+	174, // 326: fanout.admin.v1.AdminService.FinishRestore:output_type -> fanout.admin.v1.FinishRestoreResponse
+	172, // 327: fanout.admin.v1.AdminService.CheckStandby:output_type -> fanout.admin.v1.CheckStandbyResponse
+	46,  // 328: fanout.admin.v1.AdminService.AcceptClock:output_type -> fanout.admin.v1.AcceptClockResponse
+	98,  // 329: fanout.admin.v1.AdminService.StartRollout:output_type -> fanout.admin.v1.StartRolloutResponse
+	111, // 330: fanout.admin.v1.AdminService.Rollouts:output_type -> fanout.admin.v1.RolloutsResponse
+	115, // 331: fanout.admin.v1.AdminService.SteerRollout:output_type -> fanout.admin.v1.SteerRolloutResponse
+	117, // 332: fanout.admin.v1.AdminService.Policies:output_type -> fanout.admin.v1.PoliciesResponse
+	119, // 333: fanout.admin.v1.AdminService.SetPolicies:output_type -> fanout.admin.v1.SetPoliciesResponse
+	121, // 334: fanout.admin.v1.AdminService.Plans:output_type -> fanout.admin.v1.PlansResponse
+	123, // 335: fanout.admin.v1.AdminService.SetPlan:output_type -> fanout.admin.v1.SetPlanResponse
+	125, // 336: fanout.admin.v1.AdminService.Access:output_type -> fanout.admin.v1.AccessResponse
+	128, // 337: fanout.admin.v1.AdminService.SetAccess:output_type -> fanout.admin.v1.SetAccessResponse
+	130, // 338: fanout.admin.v1.AdminService.Calls:output_type -> fanout.admin.v1.CallsResponse
+	138, // 339: fanout.admin.v1.AdminService.Revoke:output_type -> fanout.admin.v1.RevokeResponse
+	135, // 340: fanout.admin.v1.AdminService.PullAccounts:output_type -> fanout.admin.v1.PullAccountsResponse
+	137, // 341: fanout.admin.v1.AdminService.ChangePullAccount:output_type -> fanout.admin.v1.ChangePullAccountResponse
+	140, // 342: fanout.admin.v1.AdminService.TakeOver:output_type -> fanout.admin.v1.TakeOverResponse
+	142, // 343: fanout.admin.v1.AdminService.CreateToken:output_type -> fanout.admin.v1.CreateTokenResponse
+	144, // 344: fanout.admin.v1.AdminService.Tokens:output_type -> fanout.admin.v1.TokensResponse
+	146, // 345: fanout.admin.v1.AdminService.DeleteToken:output_type -> fanout.admin.v1.DeleteTokenResponse
+	132, // 346: fanout.admin.v1.AdminService.SetFreeze:output_type -> fanout.admin.v1.SetFreezeResponse
+	82,  // 347: fanout.admin.v1.AdminService.View:output_type -> fanout.admin.v1.ViewResponse
+	84,  // 348: fanout.admin.v1.AdminService.Verify:output_type -> fanout.admin.v1.VerifyResponse
+	90,  // 349: fanout.admin.v1.AdminService.Doctor:output_type -> fanout.admin.v1.DoctorResponse
+	92,  // 350: fanout.admin.v1.AdminService.Examine:output_type -> fanout.admin.v1.ExamineResponse
+	94,  // 351: fanout.admin.v1.AdminService.BugReport:output_type -> fanout.admin.v1.BugReportResponse
+	109, // 352: fanout.admin.v1.AdminService.Ready:output_type -> fanout.admin.v1.ReadyResponse
+	105, // 353: fanout.admin.v1.AdminService.RegistryAuthority:output_type -> fanout.admin.v1.RegistryAuthorityResponse
+	6,   // 354: fanout.admin.v1.AdminService.Receipts:output_type -> fanout.admin.v1.ReceiptsResponse
+	4,   // 355: fanout.admin.v1.AdminService.Unused:output_type -> fanout.admin.v1.UnusedResponse
+	1,   // 356: fanout.admin.v1.AdminService.ProbeRegistry:output_type -> fanout.admin.v1.ProbeRegistryResponse
+	228, // 357: fanout.admin.v1.AdminService.ReportCluster:output_type -> fanout.admin.v1.ReportClusterResponse
+	229, // 358: fanout.admin.v1.AdminService.Running:output_type -> fanout.admin.v1.RunningResponse
+	291, // [291:359] is the sub-list for method output_type
+	223, // [223:291] is the sub-list for method input_type
+	223, // [223:223] is the sub-list for extension type_name
+	223, // [223:223] is the sub-list for extension extendee
+	0,   // [0:223] is the sub-list for field type_name
 }
 
 func init() { file_fanout_admin_v1_admin_proto_init() }
@@ -16253,14 +16435,14 @@ func file_fanout_admin_v1_admin_proto_init() {
 		(*VerifyResponse_Difference)(nil),
 		(*VerifyResponse_Done)(nil),
 	}
-	file_fanout_admin_v1_admin_proto_msgTypes[166].OneofWrappers = []any{}
+	file_fanout_admin_v1_admin_proto_msgTypes[167].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_admin_v1_admin_proto_rawDesc), len(file_fanout_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   183,
+			NumMessages:   185,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

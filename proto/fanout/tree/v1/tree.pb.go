@@ -3379,8 +3379,12 @@ type PullState struct {
 	StaleRobots bool `protobuf:"varint,4,opt,name=stale_robots,json=staleRobots,proto3" json:"stale_robots,omitempty"`
 	// may_make_private means that the agent has the right to make the projects of its Harbor private.
 	MayMakePrivate bool `protobuf:"varint,5,opt,name=may_make_private,json=mayMakePrivate,proto3" json:"may_make_private,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// robots_compared means that robots is current. It is false after an error, and for older agents.
+	RobotsCompared bool `protobuf:"varint,6,opt,name=robots_compared,json=robotsCompared,proto3" json:"robots_compared,omitempty"`
+	// robots are the first differences between the site's Harbor and the pull accounts, the worst first.
+	Robots        []*RobotDifference `protobuf:"bytes,7,rep,name=robots,proto3" json:"robots,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PullState) Reset() {
@@ -3448,6 +3452,94 @@ func (x *PullState) GetMayMakePrivate() bool {
 	return false
 }
 
+func (x *PullState) GetRobotsCompared() bool {
+	if x != nil {
+		return x.RobotsCompared
+	}
+	return false
+}
+
+func (x *PullState) GetRobots() []*RobotDifference {
+	if x != nil {
+		return x.Robots
+	}
+	return nil
+}
+
+// RobotDifference says how the robot of a Harbor differs from its pull account.
+type RobotDifference struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// account is the name of both. It is empty if no robot was compared.
+	Account string `protobuf:"bytes,1,opt,name=account,proto3" json:"account,omitempty"`
+	// state is "revoked", "secret-revoked", "too-wide", "missing", "disabled", "too-narrow", "secret-not-verified",
+	// "not-visible", "not-compared" or "impossible".
+	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	// project is one that the robot lacks.
+	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	// by_hand means that "fanoutctl harbor setup" has not created the robot.
+	ByHand        bool `protobuf:"varint,4,opt,name=by_hand,json=byHand,proto3" json:"by_hand,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RobotDifference) Reset() {
+	*x = RobotDifference{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RobotDifference) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RobotDifference) ProtoMessage() {}
+
+func (x *RobotDifference) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RobotDifference.ProtoReflect.Descriptor instead.
+func (*RobotDifference) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *RobotDifference) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
+func (x *RobotDifference) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *RobotDifference) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *RobotDifference) GetByHand() bool {
+	if x != nil {
+		return x.ByHand
+	}
+	return false
+}
+
 // HarborProjects has the sorted names of projects.
 type HarborProjects struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3461,7 +3553,7 @@ type HarborProjects struct {
 
 func (x *HarborProjects) Reset() {
 	*x = HarborProjects{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3473,7 +3565,7 @@ func (x *HarborProjects) String() string {
 func (*HarborProjects) ProtoMessage() {}
 
 func (x *HarborProjects) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3486,7 +3578,7 @@ func (x *HarborProjects) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HarborProjects.ProtoReflect.Descriptor instead.
 func (*HarborProjects) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *HarborProjects) GetPublic() []string {
@@ -3517,7 +3609,7 @@ type AuthorityKeys struct {
 
 func (x *AuthorityKeys) Reset() {
 	*x = AuthorityKeys{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3529,7 +3621,7 @@ func (x *AuthorityKeys) String() string {
 func (*AuthorityKeys) ProtoMessage() {}
 
 func (x *AuthorityKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3542,7 +3634,7 @@ func (x *AuthorityKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthorityKeys.ProtoReflect.Descriptor instead.
 func (*AuthorityKeys) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *AuthorityKeys) GetIssuers() []uint32 {
@@ -3572,7 +3664,7 @@ type MemberRemoval struct {
 
 func (x *MemberRemoval) Reset() {
 	*x = MemberRemoval{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3584,7 +3676,7 @@ func (x *MemberRemoval) String() string {
 func (*MemberRemoval) ProtoMessage() {}
 
 func (x *MemberRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3597,7 +3689,7 @@ func (x *MemberRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberRemoval.ProtoReflect.Descriptor instead.
 func (*MemberRemoval) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MemberRemoval) GetSite() string {
@@ -3627,7 +3719,7 @@ type Safekeeping struct {
 
 func (x *Safekeeping) Reset() {
 	*x = Safekeeping{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3639,7 +3731,7 @@ func (x *Safekeeping) String() string {
 func (*Safekeeping) ProtoMessage() {}
 
 func (x *Safekeeping) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3652,7 +3744,7 @@ func (x *Safekeeping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Safekeeping.ProtoReflect.Descriptor instead.
 func (*Safekeeping) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Safekeeping) GetLastBackup() *timestamppb.Timestamp {
@@ -3684,7 +3776,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3696,7 +3788,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3709,7 +3801,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Expiry) GetKind() string {
@@ -3749,7 +3841,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3761,7 +3853,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3774,7 +3866,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Deferred) GetLast() uint64 {
@@ -3813,7 +3905,7 @@ type PurgeReport struct {
 
 func (x *PurgeReport) Reset() {
 	*x = PurgeReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3825,7 +3917,7 @@ func (x *PurgeReport) String() string {
 func (*PurgeReport) ProtoMessage() {}
 
 func (x *PurgeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3838,7 +3930,7 @@ func (x *PurgeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeReport.ProtoReflect.Descriptor instead.
 func (*PurgeReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PurgeReport) GetRevision() uint64 {
@@ -3877,7 +3969,7 @@ type OpenPurge struct {
 
 func (x *OpenPurge) Reset() {
 	*x = OpenPurge{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3889,7 +3981,7 @@ func (x *OpenPurge) String() string {
 func (*OpenPurge) ProtoMessage() {}
 
 func (x *OpenPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3902,7 +3994,7 @@ func (x *OpenPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenPurge.ProtoReflect.Descriptor instead.
 func (*OpenPurge) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *OpenPurge) GetRevision() uint64 {
@@ -3940,7 +4032,7 @@ type Shadow struct {
 
 func (x *Shadow) Reset() {
 	*x = Shadow{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3952,7 +4044,7 @@ func (x *Shadow) String() string {
 func (*Shadow) ProtoMessage() {}
 
 func (x *Shadow) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3965,7 +4057,7 @@ func (x *Shadow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shadow.ProtoReflect.Descriptor instead.
 func (*Shadow) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Shadow) GetTakenOver() []string {
@@ -3995,7 +4087,7 @@ type RegistryName struct {
 
 func (x *RegistryName) Reset() {
 	*x = RegistryName{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4007,7 +4099,7 @@ func (x *RegistryName) String() string {
 func (*RegistryName) ProtoMessage() {}
 
 func (x *RegistryName) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4020,7 +4112,7 @@ func (x *RegistryName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryName.ProtoReflect.Descriptor instead.
 func (*RegistryName) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RegistryName) GetMatch() string {
@@ -4052,7 +4144,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4064,7 +4156,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4077,7 +4169,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Disk) GetFree() int64 {
@@ -4167,7 +4259,7 @@ type PendingRef struct {
 
 func (x *PendingRef) Reset() {
 	*x = PendingRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4179,7 +4271,7 @@ func (x *PendingRef) String() string {
 func (*PendingRef) ProtoMessage() {}
 
 func (x *PendingRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4192,7 +4284,7 @@ func (x *PendingRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRef.ProtoReflect.Descriptor instead.
 func (*PendingRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PendingRef) GetSite() string {
@@ -4377,7 +4469,7 @@ type PendingRuns struct {
 
 func (x *PendingRuns) Reset() {
 	*x = PendingRuns{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4389,7 +4481,7 @@ func (x *PendingRuns) String() string {
 func (*PendingRuns) ProtoMessage() {}
 
 func (x *PendingRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4402,7 +4494,7 @@ func (x *PendingRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRuns.ProtoReflect.Descriptor instead.
 func (*PendingRuns) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PendingRuns) GetRuns() []uint32 {
@@ -4506,7 +4598,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4518,7 +4610,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4531,7 +4623,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Trouble) GetCause() string {
@@ -4642,7 +4734,7 @@ type Sentence struct {
 
 func (x *Sentence) Reset() {
 	*x = Sentence{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4654,7 +4746,7 @@ func (x *Sentence) String() string {
 func (*Sentence) ProtoMessage() {}
 
 func (x *Sentence) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4667,7 +4759,7 @@ func (x *Sentence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sentence.ProtoReflect.Descriptor instead.
 func (*Sentence) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Sentence) GetId() string {
@@ -4714,7 +4806,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4726,7 +4818,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4739,7 +4831,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -4806,7 +4898,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4818,7 +4910,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4831,7 +4923,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -4871,7 +4963,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4883,7 +4975,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4896,7 +4988,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -4937,7 +5029,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4949,7 +5041,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4962,7 +5054,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Checksums) GetId() string {
@@ -5006,7 +5098,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5018,7 +5110,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5031,7 +5123,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -5088,7 +5180,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5100,7 +5192,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5113,7 +5205,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -5229,7 +5321,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5241,7 +5333,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5254,7 +5346,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -5289,7 +5381,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5301,7 +5393,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5314,7 +5406,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -5342,7 +5434,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5354,7 +5446,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5367,7 +5459,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{57}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -5407,7 +5499,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5419,7 +5511,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5432,7 +5524,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{58}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{59}
 }
 
 // IdentifyResponse identifies an agent.
@@ -5474,7 +5566,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5486,7 +5578,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5499,7 +5591,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{59}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -5629,7 +5721,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5641,7 +5733,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5654,7 +5746,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{60}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -5765,7 +5857,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5777,7 +5869,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5790,7 +5882,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{61}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -5823,7 +5915,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5835,7 +5927,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5848,7 +5940,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{62}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -5883,7 +5975,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5895,7 +5987,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5908,7 +6000,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{63}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -5935,7 +6027,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5947,7 +6039,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5960,7 +6052,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{64}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -6006,7 +6098,7 @@ type RecoveryAnswer struct {
 
 func (x *RecoveryAnswer) Reset() {
 	*x = RecoveryAnswer{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6018,7 +6110,7 @@ func (x *RecoveryAnswer) String() string {
 func (*RecoveryAnswer) ProtoMessage() {}
 
 func (x *RecoveryAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6031,7 +6123,7 @@ func (x *RecoveryAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryAnswer.ProtoReflect.Descriptor instead.
 func (*RecoveryAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{65}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RecoveryAnswer) GetRival() string {
@@ -6072,7 +6164,7 @@ type RecoveryOrder struct {
 
 func (x *RecoveryOrder) Reset() {
 	*x = RecoveryOrder{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6084,7 +6176,7 @@ func (x *RecoveryOrder) String() string {
 func (*RecoveryOrder) ProtoMessage() {}
 
 func (x *RecoveryOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6097,7 +6189,7 @@ func (x *RecoveryOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryOrder.ProtoReflect.Descriptor instead.
 func (*RecoveryOrder) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{66}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RecoveryOrder) GetDryRun() bool {
@@ -6167,7 +6259,7 @@ type RecoveryReport struct {
 
 func (x *RecoveryReport) Reset() {
 	*x = RecoveryReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6179,7 +6271,7 @@ func (x *RecoveryReport) String() string {
 func (*RecoveryReport) ProtoMessage() {}
 
 func (x *RecoveryReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6192,7 +6284,7 @@ func (x *RecoveryReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryReport.ProtoReflect.Descriptor instead.
 func (*RecoveryReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{67}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RecoveryReport) GetFinished() bool {
@@ -6313,7 +6405,7 @@ type NewerRef struct {
 
 func (x *NewerRef) Reset() {
 	*x = NewerRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6325,7 +6417,7 @@ func (x *NewerRef) String() string {
 func (*NewerRef) ProtoMessage() {}
 
 func (x *NewerRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6338,7 +6430,7 @@ func (x *NewerRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewerRef.ProtoReflect.Descriptor instead.
 func (*NewerRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{68}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *NewerRef) GetRef() string {
@@ -6368,7 +6460,7 @@ type ShownImage struct {
 
 func (x *ShownImage) Reset() {
 	*x = ShownImage{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6380,7 +6472,7 @@ func (x *ShownImage) String() string {
 func (*ShownImage) ProtoMessage() {}
 
 func (x *ShownImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6393,7 +6485,7 @@ func (x *ShownImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShownImage.ProtoReflect.Descriptor instead.
 func (*ShownImage) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{69}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ShownImage) GetDigest() string {
@@ -6693,13 +6785,20 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x16\n" +
-	"\x06digest\x18\x03 \x01(\tR\x06digest\"\xa4\x01\n" +
+	"\x06digest\x18\x03 \x01(\tR\x06digest\"\x86\x02\n" +
 	"\tPullState\x12\x18\n" +
 	"\aprivate\x18\x01 \x01(\bR\aprivate\x12\x14\n" +
 	"\x05login\x18\x02 \x03(\tR\x05login\x12\x1a\n" +
 	"\bchecksum\x18\x03 \x01(\aR\bchecksum\x12!\n" +
 	"\fstale_robots\x18\x04 \x01(\bR\vstaleRobots\x12(\n" +
-	"\x10may_make_private\x18\x05 \x01(\bR\x0emayMakePrivate\"B\n" +
+	"\x10may_make_private\x18\x05 \x01(\bR\x0emayMakePrivate\x12'\n" +
+	"\x0frobots_compared\x18\x06 \x01(\bR\x0erobotsCompared\x127\n" +
+	"\x06robots\x18\a \x03(\v2\x1f.fanout.tree.v1.RobotDifferenceR\x06robots\"t\n" +
+	"\x0fRobotDifference\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\tR\aaccount\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\x17\n" +
+	"\aby_hand\x18\x04 \x01(\bR\x06byHand\"B\n" +
 	"\x0eHarborProjects\x12\x16\n" +
 	"\x06public\x18\x01 \x03(\tR\x06public\x12\x18\n" +
 	"\aprivate\x18\x02 \x03(\tR\aprivate\"C\n" +
@@ -6977,7 +7076,7 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*ReportDownRequest)(nil),     // 0: fanout.tree.v1.ReportDownRequest
 	(*ReportDownResponse)(nil),    // 1: fanout.tree.v1.ReportDownResponse
@@ -7013,232 +7112,234 @@ var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*Leftovers)(nil),             // 31: fanout.tree.v1.Leftovers
 	(*LeftoverTag)(nil),           // 32: fanout.tree.v1.LeftoverTag
 	(*PullState)(nil),             // 33: fanout.tree.v1.PullState
-	(*HarborProjects)(nil),        // 34: fanout.tree.v1.HarborProjects
-	(*AuthorityKeys)(nil),         // 35: fanout.tree.v1.AuthorityKeys
-	(*MemberRemoval)(nil),         // 36: fanout.tree.v1.MemberRemoval
-	(*Safekeeping)(nil),           // 37: fanout.tree.v1.Safekeeping
-	(*Expiry)(nil),                // 38: fanout.tree.v1.Expiry
-	(*Deferred)(nil),              // 39: fanout.tree.v1.Deferred
-	(*PurgeReport)(nil),           // 40: fanout.tree.v1.PurgeReport
-	(*OpenPurge)(nil),             // 41: fanout.tree.v1.OpenPurge
-	(*Shadow)(nil),                // 42: fanout.tree.v1.Shadow
-	(*RegistryName)(nil),          // 43: fanout.tree.v1.RegistryName
-	(*Disk)(nil),                  // 44: fanout.tree.v1.Disk
-	(*PendingRef)(nil),            // 45: fanout.tree.v1.PendingRef
-	(*PendingRuns)(nil),           // 46: fanout.tree.v1.PendingRuns
-	(*Trouble)(nil),               // 47: fanout.tree.v1.Trouble
-	(*Sentence)(nil),              // 48: fanout.tree.v1.Sentence
-	(*BlobProgress)(nil),          // 49: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 50: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 51: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 52: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 53: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 54: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 55: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 56: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 57: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 58: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 59: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 60: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 61: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 62: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 63: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 64: fanout.tree.v1.RaftReply
-	(*RecoveryAnswer)(nil),        // 65: fanout.tree.v1.RecoveryAnswer
-	(*RecoveryOrder)(nil),         // 66: fanout.tree.v1.RecoveryOrder
-	(*RecoveryReport)(nil),        // 67: fanout.tree.v1.RecoveryReport
-	(*NewerRef)(nil),              // 68: fanout.tree.v1.NewerRef
-	(*ShownImage)(nil),            // 69: fanout.tree.v1.ShownImage
-	nil,                           // 70: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 71: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 72: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 73: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 74: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 75: fanout.catalog.v1.Record
-	(*v1.Access)(nil),             // 76: fanout.catalog.v1.Access
-	(*v1.Position)(nil),           // 77: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 78: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 79: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 80: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 81: fanout.catalog.v1.Partial
-	(*v1.Ancestor)(nil),           // 82: fanout.catalog.v1.Ancestor
-	(*v1.Freeze)(nil),             // 83: fanout.catalog.v1.Freeze
-	(*v11.Manifest)(nil),          // 84: fanout.transfer.v1.Manifest
-	(*v1.FrozenTag)(nil),          // 85: fanout.catalog.v1.FrozenTag
-	(*timestamppb.Timestamp)(nil), // 86: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 87: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 88: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 89: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 90: fanout.catalog.v1.RateOverride
-	(*v1.GroupValues)(nil),        // 91: fanout.catalog.v1.GroupValues
-	(v11.DeltaStep)(0),            // 92: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 93: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 94: fanout.catalog.v1.Change
+	(*RobotDifference)(nil),       // 34: fanout.tree.v1.RobotDifference
+	(*HarborProjects)(nil),        // 35: fanout.tree.v1.HarborProjects
+	(*AuthorityKeys)(nil),         // 36: fanout.tree.v1.AuthorityKeys
+	(*MemberRemoval)(nil),         // 37: fanout.tree.v1.MemberRemoval
+	(*Safekeeping)(nil),           // 38: fanout.tree.v1.Safekeeping
+	(*Expiry)(nil),                // 39: fanout.tree.v1.Expiry
+	(*Deferred)(nil),              // 40: fanout.tree.v1.Deferred
+	(*PurgeReport)(nil),           // 41: fanout.tree.v1.PurgeReport
+	(*OpenPurge)(nil),             // 42: fanout.tree.v1.OpenPurge
+	(*Shadow)(nil),                // 43: fanout.tree.v1.Shadow
+	(*RegistryName)(nil),          // 44: fanout.tree.v1.RegistryName
+	(*Disk)(nil),                  // 45: fanout.tree.v1.Disk
+	(*PendingRef)(nil),            // 46: fanout.tree.v1.PendingRef
+	(*PendingRuns)(nil),           // 47: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 48: fanout.tree.v1.Trouble
+	(*Sentence)(nil),              // 49: fanout.tree.v1.Sentence
+	(*BlobProgress)(nil),          // 50: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 51: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 52: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 53: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 54: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 55: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 56: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 57: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 58: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 59: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 60: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 61: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 62: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 63: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 64: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 65: fanout.tree.v1.RaftReply
+	(*RecoveryAnswer)(nil),        // 66: fanout.tree.v1.RecoveryAnswer
+	(*RecoveryOrder)(nil),         // 67: fanout.tree.v1.RecoveryOrder
+	(*RecoveryReport)(nil),        // 68: fanout.tree.v1.RecoveryReport
+	(*NewerRef)(nil),              // 69: fanout.tree.v1.NewerRef
+	(*ShownImage)(nil),            // 70: fanout.tree.v1.ShownImage
+	nil,                           // 71: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 72: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 73: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 74: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 75: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 76: fanout.catalog.v1.Record
+	(*v1.Access)(nil),             // 77: fanout.catalog.v1.Access
+	(*v1.Position)(nil),           // 78: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 79: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 80: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 81: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 82: fanout.catalog.v1.Partial
+	(*v1.Ancestor)(nil),           // 83: fanout.catalog.v1.Ancestor
+	(*v1.Freeze)(nil),             // 84: fanout.catalog.v1.Freeze
+	(*v11.Manifest)(nil),          // 85: fanout.transfer.v1.Manifest
+	(*v1.FrozenTag)(nil),          // 86: fanout.catalog.v1.FrozenTag
+	(*timestamppb.Timestamp)(nil), // 87: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 88: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 89: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 90: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 91: fanout.catalog.v1.RateOverride
+	(*v1.GroupValues)(nil),        // 92: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 93: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 94: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 95: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	47,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
-	75,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	75,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	76,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
-	75,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
-	65,  // 5: fanout.tree.v1.RemindRequest.answer:type_name -> fanout.tree.v1.RecoveryAnswer
+	48,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
+	76,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	76,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	77,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
+	76,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
+	66,  // 5: fanout.tree.v1.RemindRequest.answer:type_name -> fanout.tree.v1.RecoveryAnswer
 	6,   // 6: fanout.tree.v1.RemindRequest.successor:type_name -> fanout.tree.v1.Trust
 	12,  // 7: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
 	15,  // 8: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
 	16,  // 9: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
 	28,  // 10: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	77,  // 11: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	78,  // 12: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	70,  // 13: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	79,  // 14: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	80,  // 15: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	81,  // 16: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	77,  // 17: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	78,  // 11: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	79,  // 12: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	71,  // 13: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	80,  // 14: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	81,  // 15: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	82,  // 16: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	78,  // 17: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
 	18,  // 18: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
 	19,  // 19: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
 	23,  // 20: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
 	24,  // 21: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
 	20,  // 22: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	77,  // 23: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	82,  // 24: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	78,  // 23: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	83,  // 24: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
 	20,  // 25: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	83,  // 26: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
+	84,  // 26: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
 	6,   // 27: fanout.tree.v1.Welcome.trust:type_name -> fanout.tree.v1.Trust
 	22,  // 28: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
 	21,  // 29: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
 	21,  // 30: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
-	75,  // 31: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	84,  // 32: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	77,  // 33: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	78,  // 34: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	85,  // 35: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	77,  // 36: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	86,  // 37: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	83,  // 38: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	76,  // 31: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	85,  // 32: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	78,  // 33: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	79,  // 34: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	86,  // 35: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	78,  // 36: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	87,  // 37: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	84,  // 38: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
 	25,  // 39: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
 	26,  // 40: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	76,  // 41: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	77,  // 41: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
 	6,   // 42: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	87,  // 43: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	86,  // 44: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	45,  // 45: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	88,  // 43: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	87,  // 44: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	46,  // 45: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
 	27,  // 46: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	86,  // 47: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	87,  // 47: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
 	29,  // 48: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
 	30,  // 49: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	45,  // 50: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	50,  // 51: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	77,  // 52: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	71,  // 53: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	86,  // 54: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	78,  // 55: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	88,  // 56: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	83,  // 57: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	86,  // 58: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	36,  // 59: fanout.tree.v1.GroupHealth.removals:type_name -> fanout.tree.v1.MemberRemoval
-	78,  // 60: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	89,  // 61: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	90,  // 62: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	91,  // 63: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	86,  // 64: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	44,  // 65: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	44,  // 66: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	86,  // 67: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	86,  // 68: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	86,  // 69: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	86,  // 70: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	78,  // 71: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	86,  // 72: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	47,  // 73: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	43,  // 74: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	86,  // 75: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	42,  // 76: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	86,  // 77: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	40,  // 78: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	39,  // 79: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	47,  // 80: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	38,  // 81: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
-	48,  // 82: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	47,  // 83: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
-	35,  // 84: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	37,  // 85: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	34,  // 86: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
+	46,  // 50: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	51,  // 51: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	78,  // 52: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	72,  // 53: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	87,  // 54: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	79,  // 55: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	89,  // 56: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	84,  // 57: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	87,  // 58: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	37,  // 59: fanout.tree.v1.GroupHealth.removals:type_name -> fanout.tree.v1.MemberRemoval
+	79,  // 60: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	90,  // 61: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	91,  // 62: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	92,  // 63: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	87,  // 64: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	45,  // 65: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	45,  // 66: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	87,  // 67: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	87,  // 68: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	87,  // 69: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	87,  // 70: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	79,  // 71: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	87,  // 72: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	48,  // 73: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	44,  // 74: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	87,  // 75: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	43,  // 76: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	87,  // 77: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	41,  // 78: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	40,  // 79: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	48,  // 80: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	39,  // 81: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
+	49,  // 82: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	48,  // 83: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
+	36,  // 84: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	38,  // 85: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	35,  // 86: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
 	33,  // 87: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
-	86,  // 88: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
+	87,  // 88: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
 	31,  // 89: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
 	32,  // 90: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
-	78,  // 91: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
-	86,  // 92: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
-	86,  // 93: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
-	86,  // 94: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	41,  // 95: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	47,  // 96: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	86,  // 97: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
-	86,  // 98: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	86,  // 99: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	47,  // 100: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	49,  // 101: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	46,  // 102: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	48,  // 103: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	48,  // 104: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
-	48,  // 105: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	86,  // 106: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
-	48,  // 107: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
-	86,  // 108: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	92,  // 109: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	93,  // 110: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	28,  // 111: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	52,  // 112: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	72,  // 113: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	54,  // 114: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	22,  // 115: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	22,  // 116: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	25,  // 117: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 118: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	52,  // 119: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 120: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	21,  // 121: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 122: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	94,  // 123: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	57,  // 124: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	75,  // 125: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	73,  // 126: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	74,  // 127: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	61,  // 128: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	58,  // 129: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	62,  // 130: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	93,  // 131: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	59,  // 132: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	63,  // 133: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	83,  // 134: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
-	68,  // 135: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
-	68,  // 136: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
-	69,  // 137: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
-	14,  // 138: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	51,  // 139: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	55,  // 140: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 141: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 142: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 143: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	58,  // 144: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 145: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 146: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 147: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 148: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	53,  // 149: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	56,  // 150: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 151: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 152: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 153: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	59,  // 154: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 155: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 156: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 157: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	148, // [148:158] is the sub-list for method output_type
-	138, // [138:148] is the sub-list for method input_type
-	138, // [138:138] is the sub-list for extension type_name
-	138, // [138:138] is the sub-list for extension extendee
-	0,   // [0:138] is the sub-list for field type_name
+	79,  // 91: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
+	34,  // 92: fanout.tree.v1.PullState.robots:type_name -> fanout.tree.v1.RobotDifference
+	87,  // 93: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
+	87,  // 94: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
+	87,  // 95: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	42,  // 96: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	48,  // 97: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	87,  // 98: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	87,  // 99: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	87,  // 100: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	48,  // 101: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	50,  // 102: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	47,  // 103: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	49,  // 104: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	49,  // 105: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	49,  // 106: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	87,  // 107: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
+	49,  // 108: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	87,  // 109: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	93,  // 110: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	94,  // 111: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	28,  // 112: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	53,  // 113: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	73,  // 114: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	55,  // 115: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	22,  // 116: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	22,  // 117: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	25,  // 118: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	26,  // 119: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	53,  // 120: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	6,   // 121: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	21,  // 122: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	21,  // 123: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	95,  // 124: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	58,  // 125: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	76,  // 126: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	74,  // 127: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	75,  // 128: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	62,  // 129: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	59,  // 130: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	63,  // 131: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	94,  // 132: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	60,  // 133: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	64,  // 134: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	84,  // 135: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
+	69,  // 136: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
+	69,  // 137: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
+	70,  // 138: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
+	14,  // 139: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	52,  // 140: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	56,  // 141: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	9,   // 142: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	7,   // 143: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	11,  // 144: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	59,  // 145: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	4,   // 146: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	2,   // 147: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	0,   // 148: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	17,  // 149: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	54,  // 150: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	57,  // 151: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	10,  // 152: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	8,   // 153: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	13,  // 154: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	60,  // 155: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	5,   // 156: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	3,   // 157: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	1,   // 158: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	149, // [149:159] is the sub-list for method output_type
+	139, // [139:149] is the sub-list for method input_type
+	139, // [139:139] is the sub-list for extension type_name
+	139, // [139:139] is the sub-list for extension extendee
+	0,   // [0:139] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -7265,8 +7366,8 @@ func file_fanout_tree_v1_tree_proto_init() {
 	}
 	file_fanout_tree_v1_tree_proto_msgTypes[23].OneofWrappers = []any{}
 	file_fanout_tree_v1_tree_proto_msgTypes[29].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[59].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[60].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[60].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[61].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -7277,7 +7378,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   75,
+			NumMessages:   76,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

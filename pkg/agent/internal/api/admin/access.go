@@ -6,6 +6,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/rules/pull"
+	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/access"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/calls"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
@@ -20,6 +21,8 @@ type AccessHandlers struct {
 	CallLog  *calls.Log
 	Issuer   *issuer.Issuer
 	Groups   *GroupHandlers
+
+	hashing wait.Lock // one secret is checked at a time, since that takes a processor
 }
 
 // Access implements adminv1.AdminServiceServer. Each group has its own copy of the table, so no call is

@@ -4,14 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/install/pullrobot"
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/rules/pull"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
@@ -29,13 +32,26 @@ func (s *AccessHandlers) PullAccounts(
 		return nil, err
 	}
 	return route.AtRoot(ctx, s.Router, actor, route.Explain, req, adminv1.AdminServiceClient.PullAccounts,
-		func(context.Context) (*adminv1.PullAccountsResponse, error) { return s.pullAccounts(), nil })
+		func(ctx context.Context) (*adminv1.PullAccountsResponse, error) {
+			resp := s.pullAccounts()
+			if req.GetAccount() == "" {
+				return resp, nil
+			}
+			if err := s.hashing.Lock(ctx); err != nil {
+				return nil, status.FromContextError(err).Err()
+			}
+			defer s.hashing.Unlock()
+			resp.Secret, resp.SecretChecked = pull.TableOf(s.Node.Catalog().Access()).FindSecret(req.GetAccount(), req.GetSecret())
+			return resp, nil
+		})
 }
 
 func (s *AccessHandlers) pullAccounts() *adminv1.PullAccountsResponse {
 	snap := s.Node.Catalog()
 	table := pull.TableOf(snap.Access())
-	resp := &adminv1.PullAccountsResponse{Accounts: table.Accounts, Revoked: table.Revoked(), Group: s.Config.Group}
+	resp := &adminv1.PullAccountsResponse{
+		Accounts: table.Accounts, Revoked: table.Revoked(), RevokedUntil: table.RevokedUntil(), Group: s.Config.Group,
+	}
 	for _, h := range s.Node.Health().Sites {
 		// A site that has not reported may have an account that is revoked.
 		mayBeStale := h.GetVersion() == "" && len(resp.Revoked) > 0
@@ -45,8 +61,9 @@ func (s *AccessHandlers) pullAccounts() *adminv1.PullAccountsResponse {
 			wanted := table.For(snap.GroupConfigs(), h.GetGroup()).State()
 			behind = mayBeStale || h.GetPull().GetChecksum() != wanted.GetChecksum()
 		case registry.TypeHarbor:
-			wanted := pullrobot.Site{Group: h.GetGroup(), Accounts: resp.Accounts, Revoked: resp.Revoked}
-			behind = h.GetPull().GetStaleRobots() || h.GetPull().GetChecksum() != wanted.Checksum()
+			isFault := func(r *treev1.RobotDifference) bool { return problem.RobotState(r.GetState()).IsFault() }
+			differs := h.GetPull().GetStaleRobots() || slices.ContainsFunc(h.GetPull().GetRobots(), isFault)
+			behind = differs || h.GetPull().GetChecksum() != pullrobot.SiteOf(table, h.GetGroup()).Checksum()
 		}
 		if behind {
 			resp.Behind = append(resp.Behind, h.GetSite())

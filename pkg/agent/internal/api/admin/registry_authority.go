@@ -9,6 +9,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/install/serving"
+	"github.com/fanout-io/fanout/internal/rules/pull"
 	"github.com/fanout-io/fanout/pkg/join"
 )
 
@@ -25,6 +26,22 @@ func (s *SiteHandlers) RegistryAuthority(
 			if err != nil {
 				return nil, status.Error(codes.FailedPrecondition, err.Error())
 			}
-			return &adminv1.RegistryAuthorityResponse{Certificates: join.EncodeChain(certs)}, nil
+			return &adminv1.RegistryAuthorityResponse{Certificates: join.EncodeChain(certs), Logins: s.nodeLogins(ctx, req)}, nil
 		})
+}
+
+// nodeLogins says which of some projects need a login at this site, and what an account may pull here.
+func (s *SiteHandlers) nodeLogins(ctx context.Context, req *adminv1.RegistryAuthorityRequest) *adminv1.NodeLogins {
+	snap, logins := s.Node.Catalog(), &adminv1.NodeLogins{}
+	if account := pull.TableOf(snap.Access()).Account(req.GetPullAccount()); pull.ValidAt(account, s.Config.Group) {
+		logins.AccountRepositories = account.GetRepositories()
+	}
+	rules, auth := pull.For(snap, s.Config.Group), s.Config.Registry.Auth
+	closesAll := auth.Enabled() && !auth.AnonymousPull
+	for _, project := range req.GetProjects() {
+		if closesAll || rules.ClosesProject(project) || s.Checks.Guard.MayBePrivate(ctx, project) {
+			logins.ClosedProjects = append(logins.ClosedProjects, project)
+		}
+	}
+	return logins
 }

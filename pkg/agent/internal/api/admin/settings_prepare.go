@@ -151,7 +151,9 @@ func (s *SettingsHandlers) draftProjects(ctx context.Context, c *settingsChange,
 			return err
 		}
 	}
-	c.warn(faults.FabricOf(c.draft.Result(), s.Config.Group).PullRules(sites)...)
+	fabric := faults.FabricOf(c.draft.Result(), s.Config.Group)
+	c.warn(fabric.NewLogins(c.before, sites)...)
+	c.warn(fabric.PullRules(sites)...)
 	return nil
 }
 

@@ -27,12 +27,14 @@ import (
 const (
 	// guardTick is how often the guard checks whether it has to ask Harbor. That needs no request.
 	guardTick = 2 * time.Second
-	// guardRetry replaces interval after an error. A stale robot is also checked that often.
+	// guardRetry replaces interval after an error.
 	guardRetry = 15 * time.Second
+	// robotInterval is how often the robots are compared. A person may change one at any time, or a project may arrive.
+	robotInterval = 20 * time.Second
 )
 
 // Guard applies the rules for pulls to this site's Harbor, as far as the agent's account can. It makes projects private,
-// and finds the robots that may pull more than their pull accounts. It is safe for concurrent use.
+// and finds the robots that differ from their pull accounts. It is safe for concurrent use.
 type Guard struct {
 	Config   *config.Config
 	Node     *member.Member
@@ -91,7 +93,7 @@ func (g *Guard) Run(ctx context.Context) {
 	defer tick.Stop()
 	var table *catalogv1.Access
 	var due, robotsDue time.Time
-	setUp, failed, stale := g.lastSetup(), false, false
+	setUp, failed := g.lastSetup(), false
 	for {
 		select {
 		case <-ctx.Done():
@@ -109,19 +111,19 @@ func (g *Guard) Run(ctx context.Context) {
 		current, lastSetup := g.Node.Catalog().Access(), g.lastSetup()
 		setUpAgain := !lastSetup.Equal(setUp)
 		if current == table && !setUpAgain && time.Now().Before(due) {
-			if stale && time.Now().After(robotsDue) { // somebody may disable it at any time
-				stale, _ = g.hasStaleRobot(ctx, client)
-				robotsDue = time.Now().Add(guardRetry)
+			if time.Now().After(robotsDue) {
+				_, _ = g.CheckRobots(ctx, client) // after an error, the site reports that its robots are not compared
+				robotsDue = time.Now().Add(robotInterval)
 			}
 			continue
 		}
 		table, setUp = current, lastSetup
-		stale, err = g.hasStaleRobot(ctx, client)
+		_, err = g.CheckRobots(ctx, client)
 		err = errors.Join(err, g.checkProjects(ctx, client, setUpAgain))
 		if err != nil && !failed && ctx.Err() == nil {
 			g.Logger.Warn("Harbor may let more clients pull than the settings allow", "error", err)
 		}
-		failed, due, robotsDue = err != nil, time.Now().Add(interval), time.Now().Add(guardRetry)
+		failed, due, robotsDue = err != nil, time.Now().Add(interval), time.Now().Add(robotInterval)
 		if failed {
 			due = time.Now().Add(guardRetry)
 		}
@@ -137,14 +139,6 @@ func (g *Guard) lastSetup() time.Time {
 	return info.ModTime()
 }
 
-// hasStaleRobot reports whether a robot may be stale.
-func (g *Guard) hasStaleRobot(ctx context.Context, client *harbor.Client) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	robots, err := g.CheckRobots(ctx, client)
-	return len(robots.Stale) > 0 || err != nil, err
-}
-
 // checkProjects makes the projects private that need a login. After a setup it also asks for the agent's rights.
 func (g *Guard) checkProjects(ctx context.Context, client *harbor.Client, setUpAgain bool) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -156,4 +150,14 @@ func (g *Guard) checkProjects(ctx context.Context, client *harbor.Client, setUpA
 		_, err = g.MayMakePrivate(ctx, client)
 	}
 	return err
+}
+
+// MayBePrivate reports whether the site has a Harbor that is not known to serve a project of headquarters to everybody.
+func (g *Guard) MayBePrivate(ctx context.Context, project string) bool {
+	client, err := g.Harbor()
+	if client == nil {
+		return err != nil
+	}
+	public, _ := client.PublicProject(ctx, naming.ProjectOf(g.Names.Rules.Name(project+"/image")))
+	return public == nil
 }

@@ -3,98 +3,95 @@ package projects
 import (
 	"context"
 	"slices"
+	"strings"
 
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/install/pullrobot"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/rules/pull"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// Robots is what the agent has found out about the robots that stand for pull accounts.
-type Robots struct {
-	Stale []StaleRobot
-	// Unseen are the revoked accounts whose robots the agent may not list.
-	Unseen []string
-}
-
-// StaleRobot can log in, and may pull more than its pull account allows.
-type StaleRobot struct {
-	Name, Why string
-	// Marked means that "harbor setup" manages the robot.
-	Marked bool
-}
+// maxReportedRobots bounds the differences in a report, which crosses metered links. The command doctor names all.
+const maxReportedRobots = 5
 
 // CheckRobots compares the robots of Harbor with the pull accounts, and reports the result. It sends no request if there
 // has never been an account.
-func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) (found Robots, _ error) {
+func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]problem.Robot, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	if err := g.listing.Lock(ctx); err != nil {
-		return found, err
+		return nil, err
 	}
 	defer g.listing.Unlock()
 	snap := g.Node.Catalog()
-	table := pull.TableOf(snap.Access())
-	site := pullrobot.Site{Group: g.Config.Group, Accounts: table.Accounts, Revoked: table.Revoked()}
-	robots, unseen, err := listRobots(ctx, client, site)
+	site := pullrobot.SiteOf(pull.TableOf(snap.Access()), g.Config.Group)
+	shown, err := g.readHarbor(ctx, client, site.Names())
 	if err != nil {
-		return found, err
+		g.update(func(s *treev1.PullState) { s.RobotsCompared = false })
+		return nil, err
 	}
-	if g.Names.Rules != nil && len(robots) > 0 {
+	if g.Names.Rules != nil && len(site.Accounts) > 0 {
 		site.Layout = pullrobot.LayoutOf(g.Names.Rules, slices.Values(withImages(snap)))
 	}
-	found.Unseen = unseen
-	for _, r := range robots {
-		why := site.Ended(&r)
-		if why == "" && site.TooWide(&r) {
-			why = "it may do more than its pull account"
-		}
-		if why != "" && r.Usable() && r.Name != g.Config.Registry.Username {
-			_, marked := pullrobot.MarkOf(&r)
-			found.Stale = append(found.Stale, StaleRobot{Name: r.Name, Why: why, Marked: marked})
-		}
-	}
+	found := slices.DeleteFunc(site.Compare(shown), func(r problem.Robot) bool { return r.Account == g.Config.Registry.Username })
+	mayBeStale := func(r problem.Robot) bool { return r.State.AllowsTooMuch() || slices.Contains(site.Revoked, r.Account) }
 	g.update(func(s *treev1.PullState) {
-		s.Checksum, s.StaleRobots = site.Checksum(), len(found.Stale)+len(found.Unseen) > 0
+		s.Checksum, s.StaleRobots = site.Checksum(), slices.ContainsFunc(found, mayBeStale)
+		s.RobotsCompared, s.Robots = len(site.Names()) > 0, nil
+		for _, r := range found[:min(len(found), maxReportedRobots)] {
+			s.Robots = append(s.Robots,
+				&treev1.RobotDifference{Account: r.Account, State: string(r.State), Project: r.Project, ByHand: r.ByHand})
+		}
 	})
 	return found, nil
 }
 
-// listRobots returns the robots that can have the name of an account, and the revoked accounts for which Harbor refuses that.
-func listRobots(ctx context.Context, client *harbor.Client, site pullrobot.Site) (robots []harbor.Robot, unseen []string, _ error) {
+// readHarbor returns the projects, and the robots that can have one of some names.
+func (g *Guard) readHarbor(ctx context.Context, client *harbor.Client, names []string) (h pullrobot.Harbor, err error) {
+	if len(names) == 0 {
+		return h, nil
+	}
+	h.Prefix = robotPrefix(g.Config.Registry.Username)
+	if h.Projects, err = client.ProjectDetails(ctx); err != nil {
+		return h, err
+	}
 	// add lists some robots, if one of the names can be among them.
 	add := func(among func(name string) bool, list func() ([]harbor.Robot, error)) error {
-		if !slices.ContainsFunc(site.Names(), among) {
+		candidates := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !among(name) })
+		if len(candidates) == 0 {
 			return nil
 		}
-		more, err := list()
-		robots = append(robots, more...)
-		if !harbor.IsForbidden(err) {
-			return err
+		robots, err := list()
+		if harbor.IsForbidden(err) {
+			h.Hidden = append(h.Hidden, candidates...)
+			return nil
 		}
-		for _, name := range site.Revoked {
-			if among(name) && !slices.Contains(unseen, name) {
-				unseen = append(unseen, name)
-			}
+		h.Robots = append(h.Robots, robots...)
+		return err
+	}
+	for _, p := range h.Projects {
+		among := func(name string) bool { return pullrobot.MayBelongTo(name, p.Name) }
+		if err := add(among, func() ([]harbor.Robot, error) { return client.ProjectRobots(ctx, p.Project) }); err != nil {
+			return h, err
 		}
-		return nil
 	}
 	ofWholeHarbor := func(name string) bool { return !pullrobot.OfProject(name) }
-	err := add(ofWholeHarbor, func() ([]harbor.Robot, error) { return client.Robots(ctx) })
-	if err != nil || !slices.ContainsFunc(site.Names(), pullrobot.OfProject) {
-		return robots, unseen, err
+	err = add(ofWholeHarbor, func() ([]harbor.Robot, error) { return client.Robots(ctx) })
+	return h, err
+}
+
+// robotPrefix returns Harbor's prefix for robots, as the agent's own login shows it. Only an administrator may read the setting.
+func robotPrefix(login string) string {
+	if i := strings.LastIndexAny(login, "$#"); i >= 0 {
+		return login[:i+1]
 	}
-	projects, err := client.Projects(ctx)
-	if err != nil {
-		return nil, nil, err
+	if prefix, _, found := strings.Cut(login, "fanout"); found && prefix != "" {
+		return prefix
 	}
-	for _, p := range projects {
-		among := func(name string) bool { return pullrobot.MayBelongTo(name, p.Name) }
-		if err := add(among, func() ([]harbor.Robot, error) { return client.ProjectRobots(ctx, p) }); err != nil {
-			return nil, nil, err
-		}
-	}
-	return robots, unseen, nil
+	return "robot$"
 }
 
 // withImages returns the repositories that have a tag.

@@ -5,7 +5,7 @@
 // table. A member of headquarters also asks before it publishes, so the table is right for each new image.
 //
 // Below headquarters, a Guard makes the projects private that need a login. At every Harbor it finds the robots that
-// may pull more than their pull accounts allow.
+// differ from their pull accounts.
 package projects
 
 import (
@@ -19,6 +19,7 @@ import (
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/rules/pull"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
@@ -30,8 +31,8 @@ import (
 const (
 	// interval is how often Harbor is asked which of its projects are public.
 	interval = 5 * time.Minute
-	// compareInterval replaces it while headquarters has several Harbors. Their differences are a problem, which should
-	// end soon after a person has fixed it.
+	// compareInterval replaces it at headquarters, while the sites close its private projects, or while it has several
+	// Harbors. Their differences are a problem, which should end soon after a person has fixed it.
 	compareInterval = 30 * time.Second
 	// minInterval is the least time between two such questions, and between two updates of the access table.
 	minInterval = 200 * time.Millisecond
@@ -103,7 +104,9 @@ func (w *Watcher) hasOtherHarbor() bool {
 func (w *Watcher) awaitTurn(ctx context.Context, pause time.Duration) bool {
 	for left := pause; left > 0; left -= compareInterval {
 		prompted, alive := w.Again.Wait(ctx, minInterval, min(left, compareInterval))
-		if prompted || !alive || w.hasOtherHarbor() {
+		sitesFollow := w.Config.Headquarters() && pull.NeedsProjects(w.Node.Catalog().GroupConfigs())
+		isDue := prompted || sitesFollow || w.hasOtherHarbor()
+		if isDue || !alive {
 			return alive
 		}
 	}

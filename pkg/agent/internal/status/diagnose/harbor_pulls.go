@@ -4,29 +4,24 @@ import (
 	"context"
 
 	"github.com/fanout-io/fanout/internal/install/harborrights"
-	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
 
-// checkPullRobots names the robots that may pull more than their pull accounts. command is that of "harbor setup".
+// checkPullRobots names the robots that differ from their pull accounts. command is that of "harbor setup".
 func (d *Doctor) checkPullRobots(ctx context.Context, client *harbor.Client, command string) (out []Check) {
 	const name = "registry: pull accounts in Harbor"
 	robots, err := d.Guard.CheckRobots(ctx, client)
 	if err != nil {
 		return []Check{Unknown(name, "Harbor does not list its robots: "+wording.Error(err))}
 	}
-	for _, r := range robots.Stale {
-		fix := "disable or delete it in Harbor, since fanout has not created it"
-		if r.Marked {
-			fix = "to delete or narrow it, " + asAdministrator + command +
-				"; to give it a new secret instead, add --pull-account and --pull-secret-file"
+	for _, r := range robots {
+		about := cause.RobotNotVerified
+		if r.State.IsFault() {
+			about = cause.RobotDiffers
 		}
-		out = append(out, Warn(name, r.Name+" still works, although "+r.Why, fix))
-	}
-	if len(robots.Unseen) > 0 {
-		out = append(out, Warn(name, "the agent lacks the right robot list, so it can't see whether these revoked accounts "+
-			"still work: "+phrase.List(robots.Unseen, maxNamedAccounts), "with Harbor 2.12 or later, "+asAdministrator+command))
+		out = append(out, Warn(name, r.Summary().GetText(), r.Fix(command).GetText()).about(about))
 	}
 	return out
 }

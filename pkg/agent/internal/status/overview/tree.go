@@ -51,6 +51,7 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 	}
 	o.addEstimates(t.GetGroups(), view.Groups)
 	o.addOpenProjects(t.GetGroups(), sites)
+	o.addLogins(t.GetGroups(), sites)
 	setWorst(t.GetGroups())
 	if top != "" {
 		o.Outages().RedirectMembers(t.GetGroups()...)

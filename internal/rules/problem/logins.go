@@ -1,0 +1,75 @@
+package problem
+
+import (
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/internal/text/phrase"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+)
+
+// maxNamedProjects bounds the projects in a summary. The command tree lists all of them.
+const maxNamedProjects = 10
+
+// addOpenProjects adds one problem for all private projects that are open somewhere. It is only advice, since a tree that
+// follows the manual has it, and an upgrade must not change the exit code of status.
+func (l *list) addOpenProjects(f Facts) {
+	var projects, groups []string
+	var byHand, bySettings *sentence.Sentence
+	for _, g := range f.Groups {
+		if len(g.OpenProjects) == 0 {
+			continue
+		}
+		projects, groups = append(projects, g.OpenProjects...), append(groups, g.Path)
+		hasEmbedded := slices.ContainsFunc(g.Sites, func(s Site) bool { return s.Embedded })
+		if grouppath.Parent(g.Path) == "" && !hasEmbedded { // no agent changes a project of headquarters
+			byHand = sentence.New("fix-private-open-headquarters", "make %s private in each Harbor of headquarters",
+				sentence.List(g.OpenProjects, maxNamedProjects))
+			continue
+		}
+		bySettings = sentence.New("fix-private-open", "create a pull account, and set pull: {private: login} in a Group document; "+
+			"at a Harbor below headquarters, also run fanoutctl harbor setup --follow-private; "+
+			"if this is meant, set pull: {private: open}")
+	}
+	if len(groups) == 0 {
+		return
+	}
+	slices.Sort(projects)
+	named := phrase.List(slices.Compact(projects), maxNamedProjects)
+	p := Problem{Cause: cause.PrivateOpen, Severity: Advice, Affected: groups, Args: map[string]string{"projects": named},
+		Summary: sentence.Quote("private projects can be pulled without a login: " + named)}
+	p.Fix = sentence.Join(byHand, bySettings)
+	l.add(p)
+}
+
+// addIgnoredLogins adds one problem for all lists in pull.login that have no effect somewhere. The command apply warns of
+// them, too, but it does not know the groups that join later.
+func (l *list) addIgnoredLogins(f Facts) {
+	var documents, groups []string
+	for _, g := range f.Groups {
+		if len(g.IgnoredLogins) > 0 {
+			documents, groups = append(documents, g.IgnoredLogins...), append(groups, g.Path)
+		}
+	}
+	if len(groups) == 0 {
+		return
+	}
+	slices.Sort(documents)
+	named := sentence.List(slices.Compact(documents), maxNamedProjects)
+	l.add(Problem{Cause: cause.LoginIgnored, Severity: Advice, Affected: groups,
+		Summary: sentence.New("login-ignored", "pull.login has no effect in these Group documents: %s", named),
+		Fix:     sentence.New("fix-login-ignored", "a group uses only its first list, so add the patterns to that one")})
+}
+
+// addUnlistedProjects adds a problem if headquarters has more public projects than the groups can learn.
+func (l *list) addUnlistedProjects(g Group) {
+	if len(g.UnlistedProjects) == 0 {
+		return
+	}
+	l.add(Problem{Cause: cause.TooManyPublicProjects, Severity: Decision, Subject: Subject{Group: g.Path},
+		Summary: sentence.New("too-many-public-projects", "Harbor has too many public projects, so these need a login at the sites: %s",
+			sentence.List(g.UnlistedProjects, maxNamedProjects)),
+		Fix:     sentence.New("fix-too-many-public-projects", "make unused projects private, or use pull.login instead of pull.private"),
+		Command: "fanoutctl tree -o yaml"})
+}

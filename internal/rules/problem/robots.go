@@ -1,0 +1,108 @@
+package problem
+
+import (
+	"slices"
+
+	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/text/sentence"
+)
+
+// RobotState says how a robot in a Harbor differs from its pull account. Sites report these words.
+type RobotState string
+
+// The states of a robot.
+const (
+	RobotRevoked       RobotState = "revoked" // its account is revoked, or no longer valid at the site
+	RobotSecretRevoked RobotState = "secret-revoked"
+	RobotTooWide       RobotState = "too-wide"
+	RobotMissing       RobotState = "missing"
+	RobotDisabled      RobotState = "disabled" // or expired
+	RobotTooNarrow     RobotState = "too-narrow"
+
+	RobotSecretNotVerified RobotState = "secret-not-verified"
+	RobotNotVisible        RobotState = "not-visible"  // Harbor does not show it to the agent
+	RobotNotCompared       RobotState = "not-compared" // the agent is too old, or has not reported on the current accounts
+	RobotImpossible        RobotState = "impossible"   // no robot can have the account's name or rights
+)
+
+// robotFaults are the states in which a Harbor is known to answer wrongly, the worst last.
+var robotFaults = []RobotState{RobotTooNarrow, RobotDisabled, RobotMissing, RobotTooWide, RobotSecretRevoked, RobotRevoked}
+
+// Rank is higher for a worse state.
+func (s RobotState) Rank() int { return slices.Index(robotFaults, s) }
+
+// IsFault reports whether Harbor is known to answer wrongly. Other states are only advice.
+func (s RobotState) IsFault() bool { return slices.Contains(robotFaults, s) }
+
+// AllowsTooMuch reports whether Harbor lets somebody in whom the account does not.
+func (s RobotState) AllowsTooMuch() bool { return s.Rank() >= RobotTooWide.Rank() }
+
+// Robot is a difference between the Harbor of a site and a pull account.
+type Robot struct {
+	Site, Account string
+	State         RobotState
+	Project       string // one that the robot lacks
+	ByHand        bool   // "harbor setup" has not created the robot
+}
+
+// Summary describes the difference.
+func (r Robot) Summary() *sentence.Sentence {
+	switch r.State {
+	case RobotRevoked:
+		return sentence.New("robot-revoked", "%s still works, although its pull account is revoked or not valid here", r.Account)
+	case RobotSecretRevoked:
+		return sentence.New("robot-secret-revoked", "%s still works, although its secret is revoked", r.Account)
+	case RobotTooWide:
+		return sentence.New("robot-too-wide", "%s may do more than its pull account", r.Account)
+	case RobotMissing:
+		return sentence.New("robot-missing", "Harbor lacks a robot for the pull account %s", r.Account)
+	case RobotDisabled:
+		return sentence.New("robot-disabled", "%s is disabled or has expired in Harbor, but its pull account is valid", r.Account)
+	case RobotTooNarrow:
+		return sentence.New("robot-too-narrow", "%s can't pull from %s, which its pull account allows", r.Account, r.Project)
+	case RobotSecretNotVerified:
+		return sentence.New("robot-secret-not-verified", "the secret of %s is not verified", r.Account)
+	case RobotNotVisible:
+		return sentence.New("robot-not-visible", "%s is not verified, because the agent may not list such robots", r.Account)
+	case RobotImpossible:
+		return sentence.New("robot-impossible", "no robot in Harbor can have the name and the rights of the pull account %s", r.Account)
+	}
+	return sentence.New("robots-not-compared", "its robots are not verified against the current pull accounts")
+}
+
+// Fix says how to end the difference. setup is the command "harbor setup", with the flags that are known.
+func (r Robot) Fix(setup string) *sentence.Sentence {
+	hasOtherRights := r.State == RobotTooWide || r.State == RobotTooNarrow
+	switch {
+	case r.ByHand && r.State == RobotRevoked:
+		return sentence.New("fix-robot-disable", "disable or delete it in Harbor")
+	case r.ByHand && hasOtherRights:
+		return sentence.New("fix-robot-rights", "change its rights in Harbor, or those of the account with fanoutctl pull-account update")
+	case r.State == RobotDisabled:
+		return sentence.New("fix-robot-disabled", "enable or extend it in Harbor, or end the account with fanoutctl pull-account revoke")
+	case r.State == RobotImpossible:
+		return sentence.New("fix-robot-impossible", "create an account with a robot's name and whole projects, "+
+			"or leave out this group with fanoutctl pull-account update")
+	case r.State == RobotNotVisible:
+		return sentence.New("fix-robot-not-visible", "with Harbor 2.12 or later, run %s at that site", setup)
+	case r.Account == "":
+		return sentence.New("fix-robots-not-compared", "upgrade its agent if it is older, and run fanoutctl doctor there")
+	}
+	if needsSecret := r.State != RobotRevoked && r.State != RobotTooWide; needsSecret {
+		setup += " --pull-account '" + r.Account + "' --pull-secret-file FILE"
+	}
+	return sentence.New("fix-robot-setup", "at that site, run %s", setup)
+}
+
+// addRobots adds at most one problem and one piece of advice for each Harbor of a group. The fix is that of the worst robot.
+func (l *list) addRobots(g Group) {
+	for _, r := range g.Robots {
+		p := Problem{Cause: cause.RobotNotVerified, Severity: Advice, Subject: Subject{Group: g.Path, Site: r.Site},
+			Fix: r.Fix("fanoutctl harbor setup --url URL"), Command: "fanoutctl doctor " + r.Site}
+		if r.State.IsFault() {
+			p.Cause, p.Severity = cause.RobotDiffers, Decision
+		}
+		i := l.add(p)
+		l.all[i].Summary = sentence.Join(l.all[i].Summary, r.Summary())
+	}
+}
