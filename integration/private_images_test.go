@@ -46,7 +46,7 @@ func TestPrivateImages_OnHosts_Long(t *testing.T) {
 
 	robot, wrong := pullLogin{"robot$clusters", "Robot-secret-1"}, pullLogin{"robot$clusters", "Wrong-secret-1"}
 	hainan, former := pullLogin{"hainan", "Hainan-secret-1"}, pullLogin{"former", "Former-secret-1"}
-	tree.setSecret("create --repository 'payroll/**' --group 'hq/**'", robot)
+	tree.setSecret("create --repository 'payroll/**' --group 'hq/*/**'", robot)
 	tree.setSecret("create --repository '**' --group 'hq/hainan/**'", hainan)
 	tree.setSecret("create --repository '**' --group 'hq/**'", former)
 	tree.confirms()
@@ -95,6 +95,41 @@ func TestPrivateImages_OnHosts_Long(t *testing.T) {
 		c.isRefused(privateImage, robot, unauthorized)
 		c.pulls(privateImage, rotated)
 	}
+	tree.givesNodeALogin(haikou, rotated)
+}
+
+// givesNodeALogin lets a private project stand for a foreign registry. pod is the pull secret for another project.
+func (tree *closedTree) givesNodeALogin(c *city, pod pullLogin) {
+	const foreignImage = "foreign.example.com/app:1"
+	setUp := func(name, flags string) {
+		for _, program := range []string{"containerd", "podman"} {
+			script := program + "-" + name + ".sh"
+			tree.hq.run("fanoutctl mirror " + c.site.name + " --script --name foreign.example.com=legal --runtime " + program + flags + " > " + script)
+			c.node.appendFile("root/"+script, tree.hq.run("cat "+script))
+			c.node.run("sh " + script)
+		}
+	}
+	c.keepLogin(pullLogin{}) // as after a reboot
+	setUp("anonymous", "")
+	c.node.requireFails("fanoutctl node check -o json", `(?s)"node-login".*"node-login"`)
+
+	nodes := pullLogin{"nodes", "Nodes-secret-1"}
+	tree.setSecret("create --repository 'legal/**' --group 'hq/*/**'", nodes)
+	tree.confirms()
+	c.node.appendFile("etc/fanout-node/pull-secret", nodes.secret+"\n")
+	setUp("login", " --pull-account nodes")
+	c.node.requireNodeCheck(c.group, hqRegistry, "foreign.example.com")
+	c.node.run(podmanPull + foreignImage)
+	if err := errors.Join(c.pullAsKubelet(foreignImage, pullLogin{}), c.callCRI("RemoveImage", criImage(foreignImage))); err != nil {
+		c.node.t.Errorf("containerd does not use the node's login: %v", err)
+	}
+	c.isRefused(privateImage, pullLogin{}, unauthorized+"|"+forbidden)
+	c.pulls(privateImage, pod)
+
+	tree.hq.run("fanoutctl pull-account revoke nodes")
+	tree.confirms()
+	c.node.requireFails("fanoutctl node check -o json", `"cause": "password"`)
+	c.pulls(privateImage, pod)
 }
 
 // closedTree has headquarters beside a Harbor, and two provinces with one city each. All of them require a login for

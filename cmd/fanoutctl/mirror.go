@@ -36,9 +36,13 @@ then has the same name everywhere. The other registries of the site's group foll
 Nodes never fall back to headquarters, because that would bypass waves, freezes and budgets.
 
 --script prints a shell script that writes the files on a node. --dir writes them below a directory that
-stands for / on a node. Both replace only files that this command wrote.
+stands for / on a node. Both replace only files that this command wrote, and that nobody has edited.
 
 --name HOST=PROJECT adds a foreign registry, whose images headquarters keeps in a project.
+
+Nodes pull the pause image and those of foreign registries without the secret of a pod. If these need a login,
+--pull-account gives one to the node itself. Every pod there can use it. The script does not contain the secret,
+but reads it on the node from /etc/fanout-node/pull-secret.
 
 A runtime can ignore the files without a message. To find that out, run "fanoutctl node check" on the node.`,
 		Example: `  fanoutctl mirror sz-a --runtime containerd
@@ -52,6 +56,9 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 			}
 			if script && (dir != "" || cmd.Flags().Changed("output")) {
 				return wrongUsage("--script prints only the script", "Leave out --dir and --output.")
+			}
+			if o.PullAccount != "" && !script {
+				return wrongUsage("--pull-account needs --script", "Only the script reads the secret on the node.")
 			}
 			return a.talk(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 				m, err := askMirror(ctx, c, o)
@@ -76,6 +83,7 @@ A runtime can ignore the files without a message. To find that out, run "fanoutc
 	f.BoolVar(&script, "script", false, "print a shell script that writes the files on a node")
 	f.StringSliceVar(&o.Names, "name", nil, "registry in the names of your images, as HOST[:PORT], or as HOST[:PORT]=PROJECT "+
 		"for a foreign one; can be repeated (default: those of headquarters)")
+	f.StringVar(&o.PullAccount, "pull-account", "", "pull account with which the nodes themselves log in; needs --script")
 	f.StringVar(&o.Address, "address", "", "address at which the nodes reach the site's registry (default: what the site reports)")
 	f.BoolVar(&o.Parent, "parent", false, "let nodes pull from the group above what the site lacks; that bypasses the site's wave, freezes and budget")
 	require(cmd, "runtime")
@@ -94,17 +102,30 @@ func askMirror(ctx context.Context, c *client.Client, o mirror.Options) (*mirror
 		return nil, err
 	}
 	o.Authority = func(site string) ([][]byte, error) {
-		ctx, cancel := context.WithTimeout(ctx, authorityTime)
-		defer cancel()
-		r, err := c.RegistryAuthority(ctx, &adminv1.RegistryAuthorityRequest{Site: site})
-		switch status.Code(err) {
-		case codes.OK:
-			return r.GetCertificates(), nil
-		case codes.Unimplemented:
-			return nil, errors.New("an agent on the way is too old; upgrade it")
+		r, err := askRegistry(ctx, c, &adminv1.RegistryAuthorityRequest{Site: site})
+		return r.GetCertificates(), err
+	}
+	o.Logins = func(site string, projects []string) (*adminv1.NodeLogins, error) {
+		r, err := askRegistry(ctx, c, &adminv1.RegistryAuthorityRequest{Site: site, Projects: projects, PullAccount: o.PullAccount})
+		if err == nil && r.GetLogins() == nil {
+			return nil, errors.New("its agent is too old; upgrade it")
 		}
-		return nil, errors.New(status.Convert(err).Message())
+		return r.GetLogins(), err
 	}
 	m, err := mirror.New(tree.GetGroups(), o)
 	return m, cmp.Or(ctx.Err(), err)
+}
+
+// askRegistry asks a site what the clients of its registry need.
+func askRegistry(ctx context.Context, c *client.Client, req *adminv1.RegistryAuthorityRequest) (*adminv1.RegistryAuthorityResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, authorityTime)
+	defer cancel()
+	r, err := c.RegistryAuthority(ctx, req)
+	switch status.Code(err) {
+	case codes.OK:
+		return r, nil
+	case codes.Unimplemented:
+		return nil, errors.New("an agent on the way is too old; upgrade it")
+	}
+	return nil, errors.New(status.Convert(err).Message())
 }

@@ -35,6 +35,9 @@ command names the cause and its fix: the site's name or port, the CA, the clock,
 
 A Harbor needs a login for that image. Docker and Podman use their own login for the pull itself.
 
+The command also checks that the node can pull without the secret of a pod: from the project of each foreign
+registry, and containerd's pause image. A wrong password fails the check.
+
 Exit codes: 0 no check failed (there may be warnings), 1 a check failed.`,
 		Example: `  fanoutctl node check
   fanoutctl node check --username admin --password-file harbor-password

@@ -41,6 +41,7 @@ func TestCity(t *testing.T) {
 		{"stop an update that breaks a member", c.breakUpdate},
 		{"lose two pods", c.loseMajority},
 		{"create the group again", c.createAgain},
+		{"require a login", c.requireLogin},
 	} {
 		t.Log(step.name)
 		step.run()
@@ -273,4 +274,25 @@ func (c *city) createAgain() {
 	c.Node.Must("kubectl -n fanout logs sz-0 | grep 'keeps its images'")
 	c.grow()
 	c.publish("team/app:4", c.variant(c.Pause), "")
+}
+
+// requireLogin closes all projects. The node then lacks the pause image, like a new one, and its pod has no secret.
+func (c *city) requireLogin() {
+	image := c.variant(c.Pause)
+	c.publish("k8s/pause:1", c.Pause, "")
+	c.publish("hub/library/redis:8", image, "")
+	secret := c.atHeadquarters("fanoutctl pull-account create nodes --repository 'k8s/**' --repository 'hub/**' --group 'hq/**'")
+	c.atHeadquarters(`echo '{apiVersion: fanout/v1, kind: Group, metadata: {name: logins},
+		spec: {groups: [hq/shenzhen], pull: {private: login}}}' | fanoutctl apply -f -`)
+	const mirror = "fanoutctl mirror sz-0 --runtime containerd --name docker.io=hub --name kube.test=k8s --script"
+	c.await(c.Headquarters, "mirror warns", mirror+" 2>&1 | grep 'requires a login for hub, k8s'")
+	c.Node.Must(c.atHeadquarters(mirror))
+	c.await(c.Node, "the node can't get the pause image", "! fanoutctl node check -o json >~/found && grep pause-image ~/found")
+
+	c.Node.Must("echo " + strings.TrimSpace(secret) + " >/etc/fanout-node/pull-secret")
+	c.Node.Must(c.atHeadquarters(mirror + " --pull-account nodes"))
+	c.Node.Must("ctr -n k8s.io images rm --sync kube.test/pause:1")
+	c.runPod("private", "redis:8", image)
+	c.Node.Must("ctr -n k8s.io images ls -q | grep kube.test/pause:1")
+	c.Node.Must("fanoutctl node check")
 }

@@ -25,6 +25,19 @@ const Repository = "fanout-probe"
 // NewTag returns a tag that only a group serves. It is new each time, so that no cache has it.
 func NewTag(group string) string { return tagPrefix(group) + rand.Text() }
 
+// guardedSuffix ends the tags of NewGuardedTag.
+const guardedSuffix = ".guarded"
+
+// NewGuardedTag is like NewTag, but the tag needs the same login as other images of its project. Other tags need none.
+func NewGuardedTag(group string) string { return NewTag(group) + guardedSuffix }
+
+// IsGuarded reports whether a reference ends with a tag of NewGuardedTag.
+func IsGuarded(reference string) bool { return strings.HasSuffix(reference, guardedSuffix) }
+
+// NodeLoginHeader is in the requests of a node that always sends its own login. If that does not suffice, the registry
+// asks for another one, so that the runtime tries the secret of the pod.
+const NodeLoginHeader = "Fanout-Node-Login"
+
 func tagPrefix(group string) string {
 	sum := sha256.Sum256([]byte(group))
 	return fmt.Sprintf("group-%x.", sum[:8])

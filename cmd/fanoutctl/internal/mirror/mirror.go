@@ -5,23 +5,13 @@
 package mirror
 
 import (
-	"bytes"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
-	"github.com/fanout-io/fanout/internal/files"
-	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/names/rename"
 	"github.com/fanout-io/fanout/pkg/view"
 )
-
-// header begins each file. Write replaces only files that have it.
-const header = "# Written by fanoutctl mirror.\n"
 
 // Source is a registry from which nodes pull.
 type Source struct {
@@ -33,12 +23,6 @@ type Source struct {
 	embedded  bool
 	rules     []rename.Rule
 	authority string // PEM; "": those of the node's system
-}
-
-// File is a file for the nodes.
-type File struct {
-	Path    string `json:"path"`
-	Content string `json:"content"`
 }
 
 // Mirror is the document of `mirror`.
@@ -58,62 +42,14 @@ type Mirror struct {
 	Steps    []string `json:"steps"`
 	Warnings []string `json:"warnings,omitempty"`
 
-	silent string // a site whose settings had to be guessed
+	silent  string // a site whose settings had to be guessed
+	account string // with which the nodes log in; empty: none
 }
-
-func (m *Mirror) add(path, content string) { m.Files = append(m.Files, File{path, header + content}) }
 
 func (m *Mirror) warn(format string, args ...any) {
 	if text := fmt.Sprintf(format, args...); !slices.Contains(m.Warnings, text) {
 		m.Warnings = append(m.Warnings, text)
 	}
-}
-
-// Write writes the files below a directory that stands for the root of a node. It writes none if one of them would
-// replace a file from elsewhere, or replace a file by a guess.
-func (m *Mirror) Write(dir string) error {
-	for _, f := range m.Files {
-		path := filepath.Join(dir, f.Path)
-		old, err := files.ReadFile(path)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		if len(old) > 0 && !bytes.HasPrefix(old, []byte(header)) {
-			return fmt.Errorf("%s exists and is not overwritten; move it away, or run the command without --dir and "+
-				"merge the two", path)
-		}
-		if len(old) > 0 && string(old) != f.Content && m.silent != "" {
-			return fmt.Errorf("%s is not changed, because %s can't be asked for its settings; try again when it is "+
-				"online and upgraded, or use an empty directory", path, m.silent)
-		}
-		m.warnOfDropped(path, string(old))
-	}
-	for _, f := range slices.Backward(m.Files) { // a file comes before those that it needs
-		path := filepath.Join(dir, f.Path)
-		if err := makeDirs(filepath.Dir(path)); err != nil {
-			return err
-		}
-		if err := atomicfile.Replace(path, []byte(f.Content), 0o644); err != nil {
-			return err
-		}
-	}
-	m.Dir = dir
-	return nil
-}
-
-// makeDirs creates the missing directories of a path with mode 0755, whatever the umask is. People copy them to a node
-// with scp, which gives the node's /etc the mode of ours.
-func makeDirs(dir string) error {
-	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	if err := makeDirs(filepath.Dir(dir)); err != nil {
-		return err
-	}
-	if err := os.Mkdir(dir, 0o755); err != nil {
-		return err
-	}
-	return os.Chmod(dir, 0o755)
 }
 
 // Text shows the files, or where they were written.

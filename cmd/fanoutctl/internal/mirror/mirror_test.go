@@ -50,6 +50,34 @@ func authority(site string) ([][]byte, error) {
 	return [][]byte{[]byte("authority")}, nil
 }
 
+// closedFor answers like a site at which all projects need a login, and an account may pull some repositories.
+func closedFor(repositories ...string) func(string, []string) (*adminv1.NodeLogins, error) {
+	return func(_ string, projects []string) (*adminv1.NodeLogins, error) {
+		return &adminv1.NodeLogins{ClosedProjects: projects, AccountRepositories: repositories}, nil
+	}
+}
+
+func TestLogin_Warnings(t *testing.T) {
+	for _, tt := range []struct{ account, repositories, want string }{
+		{"", "", "requires a login for hub, k8s"},
+		{"nodes", "", "no pull account"},
+		{"nodes", "hub/** k8s/**", ""},
+		{"nodes", "{hub,k8s}/**", ""},
+		{"nodes", "hub/** k8s/pause", "may not pull all of k8s"},
+		{"nodes", "**", "every pod on these nodes"},
+	} {
+		m, err := New(tree(), Options{Site: "hq-b", Runtime: "containerd", Names: []string{"docker.io=hub", "registry.k8s.io=k8s"},
+			Authority: authority, PullAccount: tt.account, Logins: closedFor(strings.Fields(tt.repositories)...)})
+		said := fmt.Sprint(err)
+		if err == nil {
+			said = strings.Join(m.Warnings, "\n")
+		}
+		if !strings.Contains(said, tt.want) || tt.want == "" && said != "" {
+			t.Errorf("%+v: %s", tt, said)
+		}
+	}
+}
+
 func TestFiles(t *testing.T) {
 	for _, runtime := range Runtimes() {
 		got := ""
@@ -59,7 +87,7 @@ func TestFiles(t *testing.T) {
 			{Site: "sz-b", Names: []string{"docker.io=hub"}},
 			{Site: "hq/gd", Names: []string{"images.example.com", "docker.io=hub", "quay.io=tools"}},
 		} {
-			o.Runtime, o.Authority = runtime, authority
+			o.Runtime, o.Authority, o.Logins = runtime, authority, closedFor()
 			m, err := New(tree(), o)
 			if err != nil {
 				t.Fatal(err)

@@ -29,7 +29,7 @@ func TestExternalURL(t *testing.T) {
 			m, err := New([]*adminv1.TreeGroup{
 				{Group: "hq", Members: []*adminv1.TreeMember{harbor("a", tt.a), harbor("b", tt.b)}},
 				{Group: "hq/gd", Members: []*adminv1.TreeMember{harbor("gd", "")}},
-			}, Options{Site: "gd", Runtime: "containerd", Names: strings.Fields(tt.flags), Authority: authority})
+			}, Options{Site: "gd", Runtime: "containerd", Names: strings.Fields(tt.flags), Authority: authority, Logins: allOpen})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -43,3 +43,5 @@ func TestExternalURL(t *testing.T) {
 		})
 	}
 }
+
+func allOpen(string, []string) (*adminv1.NodeLogins, error) { return &adminv1.NodeLogins{}, nil }

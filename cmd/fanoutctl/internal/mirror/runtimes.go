@@ -29,9 +29,12 @@ Remove registry.mirrors there, or the plugin for Kubernetes does not start.`}
 		m.dockerFiles()
 		m.Steps = []string{`Docker reads them from version 28 on, and only with containerd's image store:
 "docker info" must show io.containerd.snapshotter.v1. Otherwise it pulls from
-headquarters.
+headquarters.`}
+		if m.account == "" {
+			m.Steps[0] += `
 Docker sends no login to a mirror. For an image that needs one, log in to the
-site's registry, and pull the image under that registry's name.`}
+site's registry, and pull the image under that registry's name.`
+		}
 	},
 	"k3s": func(m *Mirror) {
 		m.rancherFiles("/etc/rancher/k3s")
@@ -125,7 +128,7 @@ const dialTimeout = `dial_timeout = "2s"` + "\n"
 // default. Version 1.6 needs at least one host.
 func (m *Mirror) hostsFile(name string) (text string) {
 	for i, s := range m.Sources {
-		address, keys := s.URL, `capabilities = ["pull", "resolve"]`+"\n"
+		address, keys := s.URL, `capabilities = ["pull", "resolve"]`+"\n"+m.loginHeader()
 		for _, x := range m.moves(name, s, func(x move, _ []move) bool { return x.from == "" && x.rest == "**" }) {
 			address, keys = s.URL+path.Join("/v2", x.to), keys+"override_path = true\n"
 		}
@@ -152,6 +155,7 @@ func (m *Mirror) containersFiles() {
 		text += m.registryTables(name)
 	}
 	m.add("/etc/containers/registries.conf.d/50-fanout.conf", text)
+	m.addAuthFile()
 	for _, s := range m.Sources {
 		if s.authority != "" {
 			m.add(path.Join("/etc/containers/certs.d", s.host, authorityFile), s.authority)
@@ -207,8 +211,15 @@ func (m *Mirror) rancherFiles(dir string) {
 	endpoints, configs := "    endpoint:\n", ""
 	for _, s := range m.Sources {
 		endpoints += fmt.Sprintf("    - %q\n", s.URL)
+		keys := ""
 		if s.authority != "" {
-			configs += fmt.Sprintf("  %q:\n    tls: {ca_file: %s}\n", s.host, path.Join(dir, authorityFile))
+			keys += fmt.Sprintf("    tls: {ca_file: %s}\n", path.Join(dir, authorityFile))
+		}
+		if m.account != "" {
+			keys += fmt.Sprintf("    auth: {auth: %q}\n", loginPlaceholder)
+		}
+		if keys != "" {
+			configs += fmt.Sprintf("  %q:\n%s", s.host, keys)
 		}
 	}
 	text := "mirrors:\n"

@@ -17,29 +17,75 @@ refuse() {
 	exit 1
 }
 
+checksum() { sha256sum | cut -c 1-16; }
+recorded() { sed -n -E "2s/.*$checksum_in_line.*/\\1/p"; }
+
+# content HEAD BODY prints a whole file.
+content() {
+	printf "$1" "$(printf '%s' "$2" | checksum)"
+	printf '%s' "$2"
+}
+
+is_edited() {
+	sum=$(recorded <"$root$1")
+	[ -n "$sum" ] && [ "$sum" != "$(tail -n +3 "$root$1" | checksum)" ]
+}
+
+has_login() { printf '%s\n' "$1" | grep -q -E "$login_in_line"; }
+
+# read_login sets "login". The secret is never an argument of another program, where all users could see it.
+read_login() {
+	secret=$(tr -d '\r\n' 2>/dev/null <"$root$secret_file") || secret=
+	[ -n "$secret" ] || refuse "this node lacks the secret of $account; write it into $secret_file, and run the script again"
+	chmod 600 "$root$secret_file"
+	login=$(printf '%s:%s' "$account" "$secret" | base64 | tr -d '\n')
+}
+
 # check FILE CONTENT ends the script if the file must not be replaced.
 check() {
 	[ -s "$root$1" ] || return 0
-	if [ "$(head -n 1 "$root$1")" != "$header" ]; then
-		refuse "$1 exists and is not overwritten; move it away, or run fanoutctl mirror without --script and merge the two"
-	fi
-	if [ -n "$silent" ] && [ "$(cat "$root$1")" != "$2" ]; then
+	old=$(cat "$root$1")
+	if [ "$old" = "$2" ] || [ "$old" = "$(printf '%s\n' "$2" | sed 2d)" ]; then
+		return 0
+	elif [ "$(head -n 1 "$root$1")" != "$(printf '%s\n' "$2" | sed -n 1p)" ]; then
+		refuse "$1 exists and is not overwritten; move it away, run this script again, and merge the two"
+	elif is_edited "$1"; then
+		[ "$(recorded <"$root$1")" = "$(printf '%s\n' "$2" | recorded)" ] || refuse "$(printf "$edited" "$1")"
+	elif has_login "$old" && ! has_login "$2"; then
+		refuse "$(printf "$loses_login" "$1")"
+	elif [ -n "$silent" ]; then
 		refuse "$1 is not changed, because $silent can't be asked for its settings; try again when it is online"
+	fi
+}
+
+# warn_of_losses FILE says what FILE.new lacks. A file without a checksum may have been edited, so it is copied.
+warn_of_losses() {
+	sed -n -E -e '/^configs:/q' -e "s#$names_in_file.*#\\2#p" "$root$1" | sort -u | while read -r name; do
+		case " $names " in
+		*" $name "*) ;;
+		*) printf "Warning: $dropped\n" "$1" "$name" >&2 ;;
+		esac
+	done
+	if [ -z "$(recorded <"$root$1")" ] && grep -q -v -x -F -f "$root$1.new" "$root$1"; then
+		mkdir -p "$(dirname "$root$copies_dir$1")"
+		(umask 077 && cp "$root$1" "$root$copies_dir$1")
+		printf "Warning: $copied\n" "$1" >&2
 	fi
 }
 
 # put FILE CONTENT replaces a file in one step. Directories that exist keep their owners and modes.
 put() {
-	if [ -s "$root$1" ]; then
-		sed -n -E -e '/^configs:/q' -e "s#$names_in_file.*#\\2#p" "$root$1" | sort -u | while read -r name; do
-			case " $names " in
-			*" $name "*) ;;
-			*) printf "Warning: $dropped\n" "$1" "$name" >&2 ;;
-			esac
-		done
+	if [ -s "$root$1" ] && is_edited "$1"; then
+		printf "$kept\n" "$1"
+		return 0
 	fi
 	mkdir -p "$(dirname "$root$1")"
-	printf '%s\n' "$2" >"$root$1.new"
+	rm -f "$root$1.new"
+	(umask 077 && printf '%s\n' "$2" >"$root$1.new")
+	has_login "$2" || chmod 644 "$root$1.new"
+	if [ -s "$root$1" ]; then
+		warn_of_losses "$1"
+	fi
 	mv "$root$1.new" "$root$1"
 	echo "Wrote $1"
 }
@@ -50,16 +96,23 @@ func (m *Mirror) Script() string {
 	var b strings.Builder
 	b.WriteString("#!/bin/sh\n# Run this script as root on each node.\n")
 	for _, v := range [][2]string{
-		{"header", strings.TrimSpace(header)}, {"names", strings.Join(m.Names, " ")}, {"names_in_file", namesInFile},
-		{"dropped", dropped}, {"silent", m.silent},
+		{"names", strings.Join(m.Names, " ")}, {"silent", m.silent}, {"account", m.account},
+		{"secret_file", SecretFile}, {"copies_dir", copiesDir},
+		{"names_in_file", namesInFile}, {"checksum_in_line", checksumInLine}, {"login_in_line", loginInLine},
+		{"dropped", dropped}, {"edited", edited}, {"loses_login", losesLogin}, {"kept", kept}, {"copied", copied},
 	} {
 		fmt.Fprintf(&b, "%s=%s\n", v[0], quoted(v[1]))
 	}
 	b.WriteString(scriptFunctions)
 	// A shell reads a function to its end before it runs it. So a script that is cut off on its way changes nothing.
 	b.WriteString("\nmain() {\n")
+	if m.account != "" {
+		b.WriteString("read_login\n")
+	}
 	for i, f := range m.Files {
-		fmt.Fprintf(&b, "file%d=%s\ncheck %s \"$file%[1]d\"\n", i, quoted(strings.TrimRight(f.Content, "\n")), quoted(f.Path))
+		body := strings.ReplaceAll(quoted(f.body), loginPlaceholder, `'"$login"'`)
+		fmt.Fprintf(&b, "body=%s\nfile%d=$(content %s \"$body\")\n", body, i, quoted(f.head))
+		fmt.Fprintf(&b, "check %s \"$file%d\"\n", quoted(f.Path), i)
 	}
 	for i, f := range slices.Backward(m.Files) { // a file comes before those that it needs
 		fmt.Fprintf(&b, "put %s \"$file%d\"\n", quoted(f.Path), i)

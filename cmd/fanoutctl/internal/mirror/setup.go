@@ -9,6 +9,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/names/rename"
+	"github.com/fanout-io/fanout/internal/probe"
 	"github.com/fanout-io/fanout/internal/registry"
 )
 
@@ -23,6 +24,8 @@ type Setup struct {
 	Names []string `yaml:"names"`
 	// Foreign are the hosts of other registries, whose images headquarters keeps in projects.
 	Foreign []string `yaml:"foreign,omitempty"`
+	// Account is the node's own login. Its secret is in SecretFile.
+	Account string `yaml:"account,omitempty"`
 	// Registries are those of Group.
 	Registries []Registry `yaml:"registries"`
 	// Files are the paths of the other files.
@@ -37,6 +40,8 @@ type Registry struct {
 	CA string `yaml:"ca,omitempty"`
 	// Marker is the repository of the site's marker in that registry.
 	Marker string `yaml:"marker"`
+	// Foreign has for each foreign host a repository in the project that stands for it. That repository need not exist.
+	Foreign map[string]string `yaml:"foreign,omitempty"`
 }
 
 // SetupFile returns the path of a runtime's Setup on a node.
@@ -44,7 +49,7 @@ func SetupFile(runtime string) string { return "/etc/fanout-node/" + runtime + "
 
 // addSetup adds the Setup. Call it last, because it lists the files that were added before.
 func (m *Mirror) addSetup(group string) error {
-	setup := Setup{Group: group, Forbidden: grouppath.Headquarters(group)}
+	setup := Setup{Group: group, Forbidden: grouppath.Headquarters(group), Account: m.account}
 	for _, name := range m.Names {
 		if m.Projects[name] == "" {
 			setup.Names = append(setup.Names, name)
@@ -61,8 +66,12 @@ func (m *Mirror) addSetup(group string) error {
 		}
 		if s.group == group {
 			names, _ := rename.New(s.rules) // the site has checked them
+			foreign := map[string]string{}
+			for name, project := range m.Projects {
+				foreign[name] = names.Name(project + "/" + probe.Repository)
+			}
 			setup.Registries = append(setup.Registries, Registry{
-				Site: s.Site, URL: s.URL, CA: m.authorityPath(s), Marker: names.Name(registry.MarkerRepository),
+				Site: s.Site, URL: s.URL, CA: m.authorityPath(s), Marker: names.Name(registry.MarkerRepository), Foreign: foreign,
 			})
 		}
 	}

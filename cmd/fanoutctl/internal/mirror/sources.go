@@ -31,11 +31,15 @@ type Options struct {
 	Parent bool
 	// Authority returns the authorities of a site's registry (DER), or for "" those of the fabric.
 	Authority func(site string) ([][]byte, error)
+	// PullAccount is the account with which the nodes themselves log in. It may be empty.
+	PullAccount string
+	// Logins asks a site about that account, and about some projects.
+	Logins func(site string, projects []string) (*adminv1.NodeLogins, error)
 }
 
 // New returns the files for the nodes of a site in a tree.
 func New(tree []*adminv1.TreeGroup, o Options) (*Mirror, error) {
-	m := &Mirror{SchemaVersion: view.SchemaVersion, Runtime: o.Runtime, Projects: map[string]string{}}
+	m := &Mirror{SchemaVersion: view.SchemaVersion, Runtime: o.Runtime, Projects: map[string]string{}, account: o.PullAccount}
 	groups := map[string]*adminv1.TreeGroup{}
 	for _, g := range tree {
 		groups[g.GetGroup()] = g
@@ -65,6 +69,9 @@ func New(tree []*adminv1.TreeGroup, o Options) (*Mirror, error) {
 			"each node pulls whole layers over its link, outside its budget", above, own.GetGroup())
 	}
 	if err := m.setNames(groups[grouppath.Headquarters(own.GetGroup())], o.Names); err != nil {
+		return nil, err
+	}
+	if err := m.checkLogin(o); err != nil {
 		return nil, err
 	}
 	runtimes[o.Runtime](m)

@@ -3,6 +3,8 @@
 package mirror
 
 import (
+	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"os"
 	"os/exec"
@@ -10,6 +12,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/BurntSushi/toml"
+	"go.yaml.in/yaml/v3"
 )
 
 // writers put the files below a directory, and return what they say.
@@ -32,7 +37,7 @@ func runScript(script, dir string) (string, error) {
 
 func filesFor(t *testing.T, site, runtime string, names ...string) *Mirror {
 	t.Helper()
-	m, err := New(tree(), Options{Site: site, Runtime: runtime, Names: names, Authority: authority})
+	m, err := New(tree(), Options{Site: site, Runtime: runtime, Names: names, Authority: authority, Logins: closedFor()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -113,5 +118,83 @@ func TestScript_CutOff(t *testing.T) {
 	said, err := runScript(script[:strings.LastIndex(script, "\nput ")], dir)
 	if written, _ := os.ReadDir(dir); err == nil || len(written) > 0 {
 		t.Errorf("a part of the script has written %v: %s", written, said)
+	}
+}
+
+func writeFile(t *testing.T, file, text string) {
+	t.Helper()
+	if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, []byte(text), 0o644)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestWrite_LosesNoEdit(t *testing.T) {
+	const login, other = "    auth: {username: u, password: p}\n", "# mine\n"
+	first := filesFor(t, "gd-a", "k3s").Files[0]
+	for how, write := range writers {
+		for _, tt := range []struct {
+			old, names, says, keptBelow string
+			refused                     bool
+		}{
+			{old: first.Content + login, says: "stays as it is"},
+			{old: first.Content + other, names: "docker.io=hub", says: "has your own changes", refused: true},
+			{old: header + first.body + login, says: "has a login", refused: true},
+			{old: header + first.body + other, says: "has lost some lines", keptBelow: copiesDir},
+		} {
+			dir := t.TempDir()
+			writeFile(t, filepath.Join(dir, first.Path), tt.old)
+			said, err := write(filesFor(t, "gd-a", "k3s", strings.Fields(tt.names)...), dir)
+			text, _ := os.ReadFile(filepath.Join(dir, tt.keptBelow, first.Path))
+			if (err != nil) != tt.refused || !strings.Contains(said, tt.says) || string(text) != tt.old {
+				t.Errorf("%s, %s: %v: %s\nThe file has:\n%s", how, tt.says, err, said, text)
+			}
+		}
+	}
+}
+
+func TestScript_Login(t *testing.T) {
+	for _, runtime := range Runtimes() {
+		m, err := New(tree(), Options{Site: "gd-a", Runtime: runtime, Authority: authority, PullAccount: "robot$nodes", Logins: closedFor("**")})
+		if err != nil {
+			t.Fatal(err)
+		}
+		dir := t.TempDir()
+		if said, err := runScript(m.Script(), dir); err == nil || !strings.Contains(said, "lacks the secret of robot$nodes") {
+			t.Errorf("%s without a secret: %s", runtime, said)
+		}
+		for _, secret := range []string{"Secret-1", `'"$x %s \n` + strings.Repeat("long", 15)} {
+			writeFile(t, filepath.Join(dir, SecretFile), secret+"\r\n")
+			if said, err := runScript(m.Script(), dir); err != nil {
+				t.Fatalf("%s: %s", runtime, said)
+			}
+			requireLogin(t, m, dir, "robot$nodes:"+secret)
+		}
+		_, _ = runScript(filesFor(t, "gd-a", runtime).Script(), dir) // it refuses, or leaves that file alone
+		requireLogin(t, m, dir, "robot$nodes:")
+	}
+}
+
+// requireLogin checks that one valid file has a login, and that only its owner can read it.
+func requireLogin(t *testing.T, m *Mirror, dir, login string) {
+	t.Helper()
+	parsers := map[string]func([]byte, any) error{".toml": toml.Unmarshal, ".yaml": yaml.Unmarshal, ".json": json.Unmarshal}
+	private := []string{SecretFile}
+	for _, f := range m.Files {
+		text, _ := os.ReadFile(filepath.Join(dir, f.Path))
+		if !strings.Contains(string(text), base64.StdEncoding.EncodeToString([]byte(login))) {
+			continue
+		}
+		private = append(private, f.Path)
+		if err := parsers[filepath.Ext(f.Path)](text, new(map[string]any)); err != nil {
+			t.Errorf("%s: %v", f.Path, err)
+		}
+	}
+	if len(private) != 2 {
+		t.Errorf("%s has the login in %v", m.Runtime, private)
+	}
+	for _, file := range private {
+		if info, err := os.Stat(filepath.Join(dir, file)); err != nil || info.Mode().Perm() != 0o600 {
+			t.Errorf("%s: others can read %s; error: %v", m.Runtime, file, err)
+		}
 	}
 }

@@ -21,13 +21,34 @@ type containerd struct {
 
 func (c containerd) inspect(ctx context.Context) (*problem, error) {
 	_, err := c.cri.inspect(ctx)
-	file := cmp.Or(c.config, "/etc/containerd/config.toml")
-	// Version 2 does not show these settings through the CRI. The dump has the file's imports and the defaults.
-	dump, dumpErr := output(ctx, "containerd", "--config", file, "config", "dump")
+	dump, dumpErr := c.dump(ctx)
 	if dumpErr != nil {
 		return nil, err // containerd may not be in PATH. The pulls still show whether it uses the files.
 	}
-	return badContainerdSetting(dump, file), err
+	return badContainerdSetting(dump, c.configFile()), err
+}
+
+func (c containerd) configFile() string { return cmp.Or(c.config, "/etc/containerd/config.toml") }
+
+// dump returns the settings with the file's imports and the defaults. Version 2 does not show them through the CRI.
+func (c containerd) dump(ctx context.Context) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	return output(ctx, "containerd", "--config", c.configFile(), "config", "dump")
+}
+
+func (c containerd) pauseImage(ctx context.Context) string {
+	var config struct {
+		Plugins map[string]struct {
+			SandboxImage string                   `toml:"sandbox_image"`
+			PinnedImages struct{ Sandbox string } `toml:"pinned_images"`
+		}
+	}
+	dump, err := c.dump(ctx)
+	if err != nil || toml.Unmarshal(dump, &config) != nil {
+		return ""
+	}
+	return cmp.Or(config.Plugins[imagePlugin2].PinnedImages.Sandbox, config.Plugins[imagePlugin1].SandboxImage)
 }
 
 // The plugins that pull images for the kubelet, in containerd 1 and 2.

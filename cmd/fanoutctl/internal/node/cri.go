@@ -17,7 +17,6 @@ import (
 // the requests need are encoded here, which saves a dependency on Kubernetes.
 type cri struct {
 	socket, reload string
-	user, password string
 }
 
 // The numbers of fields in the messages of runtime.v1.
@@ -36,10 +35,12 @@ func field[T string | []byte](number protowire.Number, value T) []byte {
 
 func (c cri) inspect(ctx context.Context) (*problem, error) { return nil, c.call(ctx, "ImageFsInfo") }
 
-func (c cri) pull(ctx context.Context, image string) error {
+func (c cri) pauseImage(context.Context) string { return "" }
+
+func (c cri) pull(ctx context.Context, image string, pod login) error {
 	var auth []byte
-	if c.user != "" {
-		auth = field(requestAuth, slices.Concat(field(authUsername, c.user), field(authPassword, c.password)))
+	if pod.user != "" {
+		auth = field(requestAuth, slices.Concat(field(authUsername, pod.user), field(authPassword, pod.password)))
 	}
 	return c.call(ctx, "PullImage", field(requestImage, field(specImage, image)), auth)
 }

@@ -142,7 +142,8 @@ func (c *checker) run(ctx context.Context) {
 			fix: c.runtime.startHint(), err: err})
 	}
 	pullsFromSite := false
-	if err == nil && len(usable) > 0 {
+	loginsWork := c.checkPasswords(ctx, usable)
+	if err == nil && len(usable) > 0 && loginsWork {
 		pullsFromSite = c.checkPulls(ctx, usable, badSetting)
 	}
 	if badSetting == nil {

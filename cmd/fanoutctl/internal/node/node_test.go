@@ -39,11 +39,18 @@ type fakeRuntime struct {
 	badSetting *problem
 	down       error
 	images     map[string]bool
+	lacksLogin bool
+	pause      string
 }
 
 func (f *fakeRuntime) inspect(context.Context) (*problem, error) { return f.badSetting, f.down }
 
-func (f *fakeRuntime) pull(_ context.Context, image string) error {
+func (f *fakeRuntime) pauseImage(context.Context) string { return f.pause }
+
+func (f *fakeRuntime) pull(_ context.Context, image string, pod login) error {
+	if f.lacksLogin && probe.IsGuarded(image) && pod.user == "" {
+		return errors.New("unauthorized")
+	}
 	found := image == f.image
 	for _, group := range f.groups {
 		_, ok := probe.Find(group, image[strings.LastIndex(image, ":")+1:])
@@ -102,8 +109,8 @@ func (s *scene) useHarbor(t *testing.T) {
 	}
 	s.fake.groups, s.fake.image = nil, "hq.test/own/marker:"+registry.MarkerTag("gd-a")
 	s.answers = func(w http.ResponseWriter, r *http.Request) {
-		switch _, password, _ := r.BasicAuth(); {
-		case password != "secret":
+		switch user, password, _ := r.BasicAuth(); {
+		case password != "secret", user == "narrow" && r.URL.Path != "/v2/":
 			w.Header().Set("WWW-Authenticate", `Basic realm="x"`)
 			w.WriteHeader(http.StatusUnauthorized)
 		case r.URL.Path == "/v2/own/marker/manifests/"+registry.MarkerTag("gd-a"):
@@ -156,6 +163,19 @@ func TestCheck(t *testing.T) {
 			"site gd-a ok, pull warn unproven, settings fail config-path-colon"},
 		{"Harbor with a login", func(t *testing.T, s *scene) { s.useHarbor(t); s.User, s.Password = "u", "secret" },
 			"site gd-a ok, pull hq.test ok, pull foreign.test warn unproven"},
+		{"Harbor and a wrong password", func(t *testing.T, s *scene) { s.useHarbor(t); s.User, s.Password = "u", "wrong" },
+			"site gd-a ok, login u fail password"},
+		{"Harbor and a narrow account", func(t *testing.T, s *scene) { s.useHarbor(t); s.User, s.Password = "narrow", "secret" },
+			"site gd-a ok, pull fail password"},
+		{"Harbor and a private mapped project", func(t *testing.T, s *scene) {
+			s.useHarbor(t)
+			s.setup.Registries[0].Foreign = map[string]string{"foreign.test": "hub/fanout-probe"}
+		}, "site gd-a ok, pull warn unproven, login foreign.test fail node-login"},
+		{"only pods have a login", func(_ *testing.T, s *scene) { s.fake.lacksLogin, s.User, s.Password = true, "u", "secret" },
+			"site gd-a ok, " + pulls + ", login foreign.test fail node-login"},
+		{"the site lacks the pause image", func(_ *testing.T, s *scene) { s.fake.pause = "foreign.test/pause:3" },
+			"site gd-a ok, " + pulls + ", pause image fail pause-image"},
+		{"the pause image is from elsewhere", func(_ *testing.T, s *scene) { s.fake.pause = "other.test/pause:3" }, "site gd-a ok, " + pulls},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Setenv("DOCKER_CONFIG", t.TempDir())
@@ -183,7 +203,7 @@ func TestCheck(t *testing.T) {
 // stuckRuntime never finishes a pull.
 type stuckRuntime struct{ cri }
 
-func (stuckRuntime) pull(ctx context.Context, _ string) error {
+func (stuckRuntime) pull(ctx context.Context, _ string, _ login) error {
 	<-ctx.Done()
 	return errors.New("canceled")
 }
@@ -191,7 +211,7 @@ func (stuckRuntime) pull(ctx context.Context, _ string) error {
 func TestPull_TakesTooLong(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, began := checker{runtime: stuckRuntime{}}, time.Now()
-		p := c.failedPull(testImage{}, c.try(t.Context(), "hq.test/app:1"), nil)
+		p := c.failedPull(testImage{}, c.try(t.Context(), "hq.test/app:1", login{}), nil)
 		if took := time.Since(began); p.cause != "slow" || took != pullTime {
 			t.Errorf("after %s: %+v", took, p)
 		}

@@ -28,7 +28,13 @@ type testImage struct {
 func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badSetting *problem) bool {
 	image, whyNone := c.findTestImage(ctx, usable)
 	if whyNone != nil {
-		c.report("pull", view.CheckWarn, whyNone)
+		if c.User != "" && isRefusal(whyNone.err) { // the user has asked for the test pull
+			whyNone.cause = "password"
+			c.report("pull", view.CheckFail, whyNone)
+		} else {
+			c.report("pull", view.CheckWarn, whyNone)
+		}
+		c.checkOwnPulls(ctx, usable[0], false)
 		c.checkFallback(ctx, badSetting)
 		return false
 	}
@@ -45,6 +51,7 @@ func (c *checker) checkPulls(ctx context.Context, usable []mirror.Registry, badS
 		}
 		c.pass(check, "comes from "+image.source)
 	}
+	c.checkOwnPulls(ctx, usable[0], !image.isMarker)
 	return c.checkFallback(ctx, badSetting)
 }
 
@@ -74,7 +81,7 @@ func (c *checker) checkFallback(ctx context.Context, badSetting *problem) bool {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
 	for _, name := range c.setup.Names {
-		if c.try(ctx, name+"/"+probeOf(c.setup.Forbidden)) != nil {
+		if c.try(ctx, name+"/"+probeOf(c.setup.Forbidden), c.givenLogin()) != nil {
 			continue
 		}
 		p := &problem{cause: "fallback", detail: "the runtime gets from headquarters what the site lacks, also before its wave"}
@@ -92,7 +99,7 @@ func probeOf(group string) string { return probe.Repository + ":" + probe.NewTag
 // tryAny tries images until a pull succeeds. Otherwise it returns the first error.
 func (c *checker) tryAny(ctx context.Context, name string, images []string) (first error) {
 	for _, image := range images {
-		err := c.try(ctx, name+"/"+image)
+		err := c.try(ctx, name+"/"+image, c.givenLogin())
 		if err == nil {
 			return nil
 		}
@@ -101,16 +108,24 @@ func (c *checker) tryAny(ctx context.Context, name string, images []string) (fir
 	return first
 }
 
-// try lets the runtime pull an image, and removes it again.
-func (c *checker) try(ctx context.Context, image string) error {
+// pull lets the runtime pull an image, with the login of a pod.
+func (c *checker) pull(ctx context.Context, image string, l login) error {
 	// The context has no deadline, because gRPC would send it to the runtime. The runtime might then fail first, and its
 	// error would hide errSlow.
 	pullCtx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	timer := time.AfterFunc(pullTime, func() { stop(errSlow) })
 	defer timer.Stop()
-	if err := c.runtime.pull(pullCtx, image); err != nil {
+	if err := c.runtime.pull(pullCtx, image, l); err != nil {
 		return cmp.Or(context.Cause(pullCtx), err)
+	}
+	return nil
+}
+
+// try pulls an image, and removes it again.
+func (c *checker) try(ctx context.Context, image string, l login) error {
+	if err := c.pull(ctx, image, l); err != nil {
+		return err
 	}
 	removeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime)
 	defer cancel()
@@ -124,8 +139,9 @@ func (c *checker) try(ctx context.Context, image string) error {
 // findTestImage returns the probe if a registry serves it, or else the marker of a site. The problem says why there is
 // neither.
 func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (testImage, *problem) {
+	l := cmp.Or(c.givenLogin(), c.ownLogin())
 	for _, r := range usable {
-		if tag := probe.NewTag(c.setup.Group); c.has(ctx, r, probe.Repository, tag) == nil {
+		if tag := probe.NewTag(c.setup.Group); c.has(ctx, r, l, probe.Repository, tag) == nil {
 			return testImage{refs: []string{probe.Repository + ":" + tag}, source: c.setup.Group}, nil
 		}
 	}
@@ -136,14 +152,14 @@ func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (
 	}
 	for _, r := range usable {
 		tag := registry.MarkerTag(r.Site)
-		if whyNone.err = c.has(ctx, r, r.Marker, tag); whyNone.err == nil {
+		if whyNone.err = c.has(ctx, r, l, r.Marker, tag); whyNone.err == nil {
 			// If the site has renamed the repository, the node's files may or may not translate the name.
 			refs := slices.Compact([]string{registry.MarkerRepository + ":" + tag, r.Marker + ":" + tag})
 			return testImage{refs: refs, source: r.Site, isMarker: true}, nil
 		}
 		whyNone.detail = fmt.Sprintf("not tried, because %s does not serve the marker of %s", r.URL, r.Site)
 		whyNone.fix = "check that this is the site's registry, and run: fanoutctl doctor " + r.Site
-		if errors.Is(whyNone.err, registry.ErrUnauthorized) || errors.Is(whyNone.err, registry.ErrDenied) {
+		if isRefusal(whyNone.err) {
 			whyNone.detail = fmt.Sprintf("not tried, because %s needs a valid login for %s", r.URL, r.Marker)
 			whyNone.fix = "pass --username and --password-file of an account that may pull " + r.Marker
 		}
@@ -152,21 +168,28 @@ func (c *checker) findTestImage(ctx context.Context, usable []mirror.Registry) (
 }
 
 // has returns nil if a registry serves a tag.
-func (c *checker) has(ctx context.Context, r mirror.Registry, repository, tag string) error {
+func (c *checker) has(ctx context.Context, r mirror.Registry, l login, repository, tag string) error {
+	return c.ask(ctx, r, l, func(ctx context.Context, client *registry.Client) error {
+		_, err := client.Resolve(ctx, repository, tag)
+		return err
+	})
+}
+
+// ask calls a function with a client for a registry.
+func (c *checker) ask(ctx context.Context, r mirror.Registry, l login, f func(context.Context, *registry.Client) error) error {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
 	config := registry.Config{URL: r.URL}
 	if r.CA != "" {
 		config.CAFile = filepath.Join(c.root, r.CA)
 	}
-	if c.User != "" {
-		config.Username, config.Password = c.User, func() (string, error) { return c.Password, nil }
+	if l.user != "" {
+		config.Username, config.Password = l.user, func() (string, error) { return l.password, nil }
 	}
 	client, err := registry.New(config)
 	if err != nil {
 		return err
 	}
 	defer client.CloseIdle()
-	_, err = client.Resolve(ctx, repository, tag)
-	return err
+	return f(ctx, client)
 }

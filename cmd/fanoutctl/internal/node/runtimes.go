@@ -13,8 +13,10 @@ import (
 type runtime interface {
 	// inspect returns a setting that keeps it from using the node's files, or nil. The error is set if it does not answer.
 	inspect(ctx context.Context) (badSetting *problem, err error)
-	// pull asks a registry for an image, even if the node has it.
-	pull(ctx context.Context, image string) error
+	// pull asks a registry for an image, even if the node has it. Only runtimes for Kubernetes use the login of a pod.
+	pull(ctx context.Context, image string, pod login) error
+	// pauseImage returns the image that each pod needs, or "" if that is not known.
+	pauseImage(ctx context.Context) string
 	remove(ctx context.Context, image string) error
 	// startHint is the fix if it does not answer.
 	startHint() string
@@ -25,7 +27,7 @@ type runtime interface {
 func newRuntime(name string, o Options) runtime {
 	const rancherSocket = "/run/k3s/containerd/containerd.sock" // RKE2 uses it, too
 	criAt := func(socket, reload string) cri {
-		return cri{socket: cmp.Or(o.Socket, socket), reload: reload, user: o.User, password: o.Password}
+		return cri{socket: cmp.Or(o.Socket, socket), reload: reload}
 	}
 	switch name {
 	case "containerd":
@@ -50,7 +52,9 @@ func (p program) inspect(ctx context.Context) (*problem, error) {
 	return nil, err
 }
 
-func (p program) pull(ctx context.Context, image string) error {
+func (p program) pauseImage(context.Context) string { return "" }
+
+func (p program) pull(ctx context.Context, image string, _ login) error {
 	_, err := output(ctx, p.name, "pull", "--quiet", "--", image)
 	return err
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/fanout-io/fanout/internal/auth/htpasswd"
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/probe"
 )
 
 // Auth decides who may use a Registry. registry.EmbeddedAuth describes the fields.
@@ -61,7 +62,7 @@ func newGate(e *Registry) (*gate, error) {
 		open: e.cfg.Auth == nil, pulls: e.cfg.Pulls, env: e.cfg.Env, tokens: newTokens(e.secret), log: e.log,
 		isProbe: func(r *http.Request) bool {
 			_, found := e.findProbe(r)
-			return found
+			return found && !probe.IsGuarded(r.URL.Path)
 		},
 	}
 	if !g.open {

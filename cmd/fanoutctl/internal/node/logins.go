@@ -1,0 +1,99 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
+	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/probe"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/view"
+)
+
+// login is an account with its password. The zero value is no login.
+type login struct{ user, password string }
+
+// givenLogin returns the login from the command line. It stands for the secret of a pod.
+func (c *checker) givenLogin() login { return login{c.User, c.Password} }
+
+// ownLogin returns the login that the node has from "fanoutctl mirror".
+func (c *checker) ownLogin() login {
+	secret, err := files.ReadFile(filepath.Join(c.root, mirror.SecretFile))
+	if c.setup.Account == "" || err != nil {
+		return login{}
+	}
+	return login{c.setup.Account, textfile.Value(secret)}
+}
+
+func isRefusal(err error) bool {
+	return errors.Is(err, registry.ErrUnauthorized) || errors.Is(err, registry.ErrDenied)
+}
+
+// checkPasswords returns false if a registry refuses the given login, or the node's own.
+func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) bool {
+	const fixOwn = "write the account's current secret into " + mirror.SecretFile + ", and run the node's script again"
+	given := c.checkPassword(ctx, usable, c.givenLogin(), "correct --username or --password-file")
+	own := c.checkPassword(ctx, usable, c.ownLogin(), fixOwn)
+	return given && own
+}
+
+func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, l login, fix string) bool {
+	if l.user == "" {
+		return true
+	}
+	for _, r := range usable {
+		err := c.ask(ctx, r, l, func(ctx context.Context, client *registry.Client) error { return client.Ping(ctx) })
+		if isRefusal(err) {
+			c.report("login "+l.user, view.CheckFail, &problem{cause: "password", detail: r.URL + " refuses this login", fix: fix})
+			return false
+		}
+	}
+	return true
+}
+
+// checkOwnPulls checks the pulls that get no secret from a pod. hasProbe says whether the site serves the probe.
+func (c *checker) checkOwnPulls(ctx context.Context, r mirror.Registry, hasProbe bool) {
+	const giveLogin = "give the node a login for it with 'fanoutctl mirror --pull-account'"
+	for _, name := range c.setup.Foreign {
+		if err := c.tryForeign(ctx, r, name, hasProbe); err != nil {
+			c.report("login "+name, view.CheckFail, &problem{cause: "node-login", err: err,
+				detail: fmt.Sprintf("the node may not pull the images of %s without the secret of a pod", name),
+				fix:    "check that the site has their project, and " + giveLogin})
+		}
+	}
+
+	pause := c.runtime.pauseImage(ctx)
+	host, _, _ := strings.Cut(pause, "/")
+	if !slices.Contains(slices.Concat(c.setup.Names, c.setup.Foreign), host) {
+		return // it does not come from the site
+	}
+	if err := c.pull(ctx, pause, login{}); err != nil { // the image stays, since all pods need it
+		c.report("pause image", view.CheckFail, &problem{cause: "pause-image", err: err,
+			detail: "the runtime does not get " + pause + ", so no pod starts on a new node",
+			fix:    "copy the image to headquarters, and if its project is private, " + giveLogin})
+		return
+	}
+	c.pass("pause image", pause+" can be pulled")
+}
+
+// tryForeign returns an error if the node itself may not pull from the project of a foreign name. Without the probe, the
+// runtime has nothing to pull there, so the registry is asked directly.
+func (c *checker) tryForeign(ctx context.Context, r mirror.Registry, name string, hasProbe bool) error {
+	tag := probe.NewGuardedTag(c.setup.Group)
+	if hasProbe {
+		return c.try(ctx, name+"/"+probe.Repository+":"+tag, login{})
+	}
+	if r.Foreign[name] == "" {
+		return nil // the node's files are older
+	}
+	if err := c.has(ctx, r, c.ownLogin(), r.Foreign[name], tag); isRefusal(err) {
+		return err
+	}
+	return nil
+}
