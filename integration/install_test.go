@@ -142,6 +142,7 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 	const hostsFile = "/etc/containerd/certs.d/" + hqRegistry + "/hosts.toml"
 	node.run("sed -i '/^server/s/gd.example/hq.example/' " + hostsFile)
 	node.requireFails("fanoutctl node check -o json", `"cause": "fallback"`)
+	node.run("rm " + hostsFile) // the script leaves an edited file alone
 	setUp()
 
 	// A city stores images under other names, and gets only some. A person sets up the node for it, on the node itself.

@@ -35,7 +35,7 @@ links are down. The key pull of a Group document says which repositories need a 
 
 The secret never leaves this machine. Headquarters stores a hash, and sends it only to the account's groups and
 those above them. A Harbor does not follow by itself: see "fanoutctl harbor setup".`,
-		Example: `  fanoutctl pull-account create 'robot$clusters' --repository '**' --group 'hq/**' --secret-file secret
+		Example: `  fanoutctl pull-account create 'robot$clusters' --repository 'shop/**' --group 'hq/**' --secret-file secret
   fanoutctl pull-account list`,
 	}, a.pullAccountCreateCommand(), a.pullAccountListCommand(), a.pullAccountUpdateCommand(), a.pullAccountRotateCommand(),
 		a.pullAccountRevokeCommand())
@@ -74,7 +74,7 @@ func (a *app) pullAccountCreateCommand() *cobra.Command {
 
 To keep the pull secrets that your clusters have, use the name and the secret of their robot in headquarters'
 Harbor. Put the name in single quotes, because it has a dollar sign.`,
-		Example: `  fanoutctl pull-account create 'robot$clusters' --repository '**' --group 'hq/**' --secret-file secret
+		Example: `  fanoutctl pull-account create 'robot$clusters' --repository 'shop/**' --group 'hq/**' --secret-file secret
   fanoutctl pull-account create guangdong --repository 'payroll/**' --group 'hq/guangdong/**' > secret`,
 		PreRun: func(cmd *cobra.Command, _ []string) { require(cmd, "repository", "group") },
 	}

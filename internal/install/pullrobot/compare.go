@@ -59,7 +59,8 @@ func (h Harbor) SplitName(login string) (owner, short string, ok bool) {
 	return parts[1], parts[2], true
 }
 
-// IsOriginal reports whether a robot was made by hand at headquarters. An account copies it, wherever that is valid.
+// IsOriginal reports whether a robot was made by hand at headquarters. It belongs to its account even if that is not
+// valid at headquarters.
 func (s Site) IsOriginal(r *harbor.Robot) bool {
 	if r == nil {
 		return false
@@ -71,9 +72,8 @@ func (s Site) IsOriginal(r *harbor.Robot) bool {
 // Wanted returns the names of the accounts that should and can have a robot in a Harbor.
 func (s Site) Wanted(h Harbor) (names []string) {
 	for _, a := range s.Accounts {
-		if s.IsOriginal(h.Robot(a.GetName())) {
-			names = append(names, a.GetName())
-		} else if projects, _ := s.expected(a, h); len(projects) > 0 {
+		projects, _ := s.expected(a, h)
+		if len(projects) > 0 || s.IsOriginal(h.Robot(a.GetName())) {
 			names = append(names, a.GetName())
 		}
 	}
@@ -142,7 +142,8 @@ func (s Site) compareRobot(r *harbor.Robot, h Harbor) (_ problem.RobotState, lac
 	account := s.Account(r.Name)
 	_, marked := MarkOf(r)
 	validHere := pull.ValidAt(account, s.Group)
-	if standsForAccount := validHere || account != nil && s.IsOriginal(r); !standsForAccount {
+	standsForAccount := validHere || account != nil && s.IsOriginal(r)
+	if !standsForAccount {
 		if r.Usable() && s.Ended(r) != "" {
 			return problem.RobotRevoked, ""
 		}
@@ -155,6 +156,8 @@ func (s Site) compareRobot(r *harbor.Robot, h Harbor) (_ problem.RobotState, lac
 	setupCanAdd := exact || slices.Contains(expected, lacked)
 	switch {
 	case marked && RecordedSecret(r).IsZero(): // its setup was interrupted
+		return problem.RobotMissing, ""
+	case !r.Usable() && secret == problem.RobotSecretRevoked: // nobody must enable it before it has a new secret
 		return problem.RobotMissing, ""
 	case !r.Usable():
 		return problem.RobotDisabled, ""
@@ -174,7 +177,7 @@ func (s Site) compareRobot(r *harbor.Robot, h Harbor) (_ problem.RobotState, lac
 func (s Site) secretState(r *harbor.Robot, a *catalogv1.PullAccount) problem.RobotState {
 	recorded := RecordedSecret(r)
 	until, hasRevoked := s.RevokedUntil[r.Name]
-	// Nobody has changed such a robot since a secret that is now revoked was copied from it.
+	// A robot that has not changed since the revoked secret was created still has that secret.
 	predatesRevoked := hasRevoked && !r.Updated.After(until.AsTime())
 	switch {
 	case hasSecret(a, recorded):

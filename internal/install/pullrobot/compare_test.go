@@ -55,8 +55,9 @@ func TestCompare(t *testing.T) {
 		{group: "hq", robot: &harbor.Robot{Updated: revoked}, want: problem.RobotSecretRevoked},
 		{group: "hq", robot: &harbor.Robot{Updated: valid}, want: problem.RobotSecretNotVerified},
 		{group: "hq", validAt: "hq/hn", pulls: "*", robot: recorded(valid)},
-		{group: "hq", validAt: "hq/hn", robot: &harbor.Robot{Disable: true}, want: problem.RobotDisabled},
-		{group: "hq", robot: &harbor.Robot{ExpiresAt: 1}, want: problem.RobotDisabled},
+		{group: "hq", validAt: "hq/hn", robot: &harbor.Robot{Disable: true, Updated: valid}, want: problem.RobotDisabled},
+		{group: "hq", robot: &harbor.Robot{ExpiresAt: 1, Updated: valid}, want: problem.RobotDisabled},
+		{group: "hq", robot: &harbor.Robot{Disable: true, Description: WithRecord("", revoked)}, want: problem.RobotMissing},
 		{group: "hq", name: "robot$shop+ci", allows: "**", robot: recorded(valid), want: problem.RobotTooNarrow},
 	} {
 		name := cmp.Or(c.name, "robot$ci")

@@ -99,7 +99,7 @@ type Site struct {
 	// Accounts are those of the whole tree, and Revoked are the names of those that have ended.
 	Accounts []*catalogv1.PullAccount
 	Revoked  []string
-	// RevokedUntil says for each account with revoked secrets until when those were created.
+	// RevokedUntil has a time for each account. Its secrets that were created up to that time are revoked.
 	RevokedUntil map[string]*timestamppb.Timestamp
 	Layout       Layout
 }
@@ -174,6 +174,17 @@ func (s Site) Checksum() uint32 {
 		}
 	}
 	return sum.Sum32()
+}
+
+// FullChecksum is like Checksum, but also covers second secrets, which can be withdrawn.
+func (s Site) FullChecksum() uint32 {
+	sum := s.Checksum()
+	for _, a := range s.Accounts {
+		if secrets := a.GetSecrets(); len(secrets) > 1 && pull.ValidAt(a, s.Group) {
+			sum = crc32.Update(sum, crc32.IEEETable, secrets[1].GetHashSum())
+		}
+	}
+	return sum
 }
 
 // OfProject reports whether a login is that of a project's robot, and not of one for the whole Harbor.

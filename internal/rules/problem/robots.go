@@ -34,6 +34,14 @@ func (s RobotState) Rank() int { return slices.Index(robotFaults, s) }
 // IsFault reports whether Harbor is known to answer wrongly. Other states are only advice.
 func (s RobotState) IsFault() bool { return slices.Contains(robotFaults, s) }
 
+// Cause returns the cause of the problem that has a robot in this state.
+func (s RobotState) Cause() string {
+	if s.IsFault() {
+		return cause.RobotDiffers
+	}
+	return cause.RobotNotVerified
+}
+
 // AllowsTooMuch reports whether Harbor lets somebody in whom the account does not.
 func (s RobotState) AllowsTooMuch() bool { return s.Rank() >= RobotTooWide.Rank() }
 
@@ -85,10 +93,11 @@ func (r Robot) Fix(setup string) *sentence.Sentence {
 			"or leave out this group with fanoutctl pull-account update")
 	case r.State == RobotNotVisible:
 		return sentence.New("fix-robot-not-visible", "with Harbor 2.12 or later, run %s at that site", setup)
-	case r.Account == "":
+	case r.State == RobotNotCompared:
 		return sentence.New("fix-robots-not-compared", "upgrade its agent if it is older, and run fanoutctl doctor there")
 	}
-	if needsSecret := r.State != RobotRevoked && r.State != RobotTooWide; needsSecret {
+	needsSecret := r.State != RobotRevoked && r.State != RobotTooWide
+	if needsSecret {
 		setup += " --pull-account '" + r.Account + "' --pull-secret-file FILE"
 	}
 	return sentence.New("fix-robot-setup", "at that site, run %s", setup)
@@ -97,10 +106,10 @@ func (r Robot) Fix(setup string) *sentence.Sentence {
 // addRobots adds at most one problem and one piece of advice for each Harbor of a group. The fix is that of the worst robot.
 func (l *list) addRobots(g Group) {
 	for _, r := range g.Robots {
-		p := Problem{Cause: cause.RobotNotVerified, Severity: Advice, Subject: Subject{Group: g.Path, Site: r.Site},
+		p := Problem{Cause: r.State.Cause(), Severity: Advice, Subject: Subject{Group: g.Path, Site: r.Site},
 			Fix: r.Fix("fanoutctl harbor setup --url URL"), Command: "fanoutctl doctor " + r.Site}
 		if r.State.IsFault() {
-			p.Cause, p.Severity = cause.RobotDiffers, Decision
+			p.Severity = Decision
 		}
 		i := l.add(p)
 		l.all[i].Summary = sentence.Join(l.all[i].Summary, r.Summary())

@@ -30,7 +30,7 @@ const (
 	Revoke = "revoke"
 )
 
-// maxAccountBytes bounds the accounts with their hashes. That is enough for one in each of 300 groups.
+// maxAccountBytes bounds the accounts with one hash each. That is enough for one in each of 300 groups.
 const maxAccountBytes = 64 << 10
 
 // validName matches the names of Harbor's robots, whatever their prefix, and other usual user names. Basic authentication

@@ -96,7 +96,7 @@ func (t Table) Revoked() (names []string) {
 	return names
 }
 
-// RevokedUntil returns for each account with revoked secrets the time until which those were created.
+// RevokedUntil returns a time for each account. Its secrets that were created up to that time are revoked.
 func (t Table) RevokedUntil() map[string]*timestamppb.Timestamp {
 	until := map[string]*timestamppb.Timestamp{}
 	for name, at := range t.revoked {

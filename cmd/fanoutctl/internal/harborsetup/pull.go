@@ -180,7 +180,8 @@ func (s *Setup) restrictRobot(ctx context.Context, r *harbor.Robot) error {
 	account, ended := site.Account(r.Name), site.Ended(r)
 	switch {
 	case !marked:
-		if wasNamed := !pullrobot.RecordedSecret(r).IsZero(); wasNamed && ended != "" && r.Usable() {
+		wasNamed := !pullrobot.RecordedSecret(r).IsZero()
+		if wasNamed && ended != "" && r.Usable() {
 			return s.disableRobot(ctx, r, ended)
 		}
 		return nil

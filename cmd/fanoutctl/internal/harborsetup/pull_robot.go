@@ -83,7 +83,7 @@ func (s *Setup) checkSecret(ctx context.Context, fabric Fabric, a PullAccount) (
 	case answer.GetSecret() == nil:
 		return created, &advice.Problem{What: "the file has no valid secret of " + a.Name + ", so nothing was changed",
 			Hint: "Use the secret from the last 'fanoutctl pull-account create' or 'rotate'. This site learns of it only while " +
-				"its link is up.\nTo remove a robot with a revoked secret, run the command without --pull-account."}
+				"its link is up."}
 	}
 	return answer.GetSecret().GetCreatedAt().AsTime(), nil
 }
@@ -101,6 +101,8 @@ func (s *Setup) checkRobot(ctx context.Context, w *wantedRobot) (err error) {
 		if w.hasSecret, err = logsIn(ctx, s.want.url, s.want.caFile, w.Name, w.Secret); err != nil {
 			return err
 		}
+	} else if s.pulls.site.IsOriginal(w.robot) { // it stays disabled, so only its record can tell
+		w.hasSecret = !w.created.IsZero() && pullrobot.RecordedSecret(w.robot).Equal(w.created)
 	}
 	_, marked := pullrobot.MarkOf(w.robot)
 	knownBelowHeadquarters := s.agent.here && !s.agent.config.Headquarters()
@@ -108,8 +110,8 @@ func (s *Setup) checkRobot(ctx context.Context, w *wantedRobot) (err error) {
 	if w.keepsRights && !w.hasSecret && !s.mayReplaceSecret(w) {
 		return &advice.Problem{
 			What: w.Name + " exists in Harbor, and does not log in with this secret",
-			Hint: "The command has not created this robot, so it changes it only below headquarters, in the Harbor that the " +
-				"agent's configuration names.\nChange the robot in Harbor, or delete it there and run the command again."}
+			Hint: "The command has not created this robot, and can't tell that it belongs to the account.\n" +
+				"Change the robot in Harbor, or delete it there and run the command again."}
 	}
 	return nil
 }
@@ -117,7 +119,7 @@ func (s *Setup) checkRobot(ctx context.Context, w *wantedRobot) (err error) {
 // mayReplaceSecret reports whether a robot that was made by hand may get the secret of its account. That needs a sign that
 // they belong together, since a robot with the same name may serve something else.
 func (s *Setup) mayReplaceSecret(w *wantedRobot) bool {
-	if w.created.IsZero() || !w.robot.Usable() {
+	if w.created.IsZero() {
 		return false
 	}
 	wasNamed := !pullrobot.RecordedSecret(w.robot).IsZero()

@@ -2,8 +2,11 @@ package node
 
 import (
 	"context"
+	"crypto/tls"
+	"encoding/base64"
 	"errors"
 	"fmt"
+	"net/http"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -37,10 +40,47 @@ func isRefusal(err error) bool {
 
 // checkPasswords returns false if a registry refuses the given login, or the node's own.
 func (c *checker) checkPasswords(ctx context.Context, usable []mirror.Registry) bool {
-	const fixOwn = "write the account's current secret into " + mirror.SecretFile + ", and run the node's script again"
+	const fixOwn = "write the account's current secret into " + mirror.SecretFile + ", and run the node's script again; " +
+		"a Harbor also needs 'fanoutctl harbor setup --pull-account'"
 	given := c.checkPassword(ctx, usable, c.givenLogin(), "correct --username or --password-file")
 	own := c.checkPassword(ctx, usable, c.ownLogin(), fixOwn)
+	if own && !c.filesHave(c.ownLogin()) {
+		c.report("login "+c.setup.Account, view.CheckFail, &problem{cause: "password", fix: setUpAgain,
+			detail: "the runtime's files do not have the secret from " + mirror.SecretFile})
+		return false
+	}
 	return given && own
+}
+
+// filesHave reports whether one of the runtime's files has a login.
+func (c *checker) filesHave(l login) bool {
+	encoded := base64.StdEncoding.EncodeToString([]byte(l.user + ":" + l.password))
+	return l.user == "" || slices.ContainsFunc(c.setup.Files, func(file string) bool {
+		content, _ := files.ReadFile(filepath.Join(c.root, file))
+		return strings.Contains(string(content), encoded)
+	})
+}
+
+// openRegistryRefuses reports whether a registry that needs no login yet knows that one is wrong. Clients do not send a
+// login to such a registry by themselves.
+func (c *checker) openRegistryRefuses(ctx context.Context, r mirror.Registry, l login) bool {
+	anonymous, err := ping(ctx, r.URL)
+	if err != nil || anonymous.StatusCode != http.StatusOK {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	req := anonymous.Request.Clone(ctx)
+	req.SetBasicAuth(l.user, l.password)
+	req.Header.Set(probe.NodeLoginHeader, "1")
+	roots, _ := c.authorities(r) // the registry is usable, so they can be read
+	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots}}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return false
+	}
+	defer resp.Body.Close()
+	return resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden
 }
 
 func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, l login, fix string) bool {
@@ -49,7 +89,7 @@ func (c *checker) checkPassword(ctx context.Context, usable []mirror.Registry, l
 	}
 	for _, r := range usable {
 		err := c.ask(ctx, r, l, func(ctx context.Context, client *registry.Client) error { return client.Ping(ctx) })
-		if isRefusal(err) {
+		if isRefusal(err) || c.openRegistryRefuses(ctx, r, l) {
 			c.report("login "+l.user, view.CheckFail, &problem{cause: "password", detail: r.URL + " refuses this login", fix: fix})
 			return false
 		}

@@ -78,7 +78,7 @@ func Check(ctx context.Context, o Options) (*view.Node, error) {
 	return doc, nil
 }
 
-const setUpAgain = `run "fanoutctl mirror --script" again, and its script on this node`
+const setUpAgain = `run "fanoutctl mirror --script" again, and its script on this node; first move away a file that was edited`
 
 func readSetup(file string) (setup mirror.Setup, err error) {
 	data, err := files.ReadFile(file)

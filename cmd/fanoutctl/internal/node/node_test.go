@@ -171,6 +171,19 @@ func TestCheck(t *testing.T) {
 			s.useHarbor(t)
 			s.setup.Registries[0].Foreign = map[string]string{"foreign.test": "hub/fanout-probe"}
 		}, "site gd-a ok, pull warn unproven, login foreign.test fail node-login"},
+		{"a wrong password before logins are required", func(_ *testing.T, s *scene) {
+			s.User, s.Password = "u", "wrong"
+			s.answers = func(w http.ResponseWriter, r *http.Request) {
+				if r.Header.Get(probe.NodeLoginHeader) != "" {
+					w.WriteHeader(http.StatusForbidden)
+				}
+			}
+		}, "site gd-a ok, login u fail password"},
+		{"the script has not seen the new secret", func(t *testing.T, s *scene) {
+			file := filepath.Join(s.root, mirror.SecretFile)
+			must(t, errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, []byte("secret"), 0o600)))
+			s.setup.Account = "nodes"
+		}, "site gd-a ok, login nodes fail password"},
 		{"only pods have a login", func(_ *testing.T, s *scene) { s.fake.lacksLogin, s.User, s.Password = true, "u", "secret" },
 			"site gd-a ok, " + pulls + ", login foreign.test fail node-login"},
 		{"the site lacks the pause image", func(_ *testing.T, s *scene) { s.fake.pause = "foreign.test/pause:3" },

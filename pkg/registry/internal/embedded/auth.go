@@ -175,6 +175,12 @@ func (g *gate) check(r *http.Request, p *rules) (client, error) {
 	repo, push := nameIn(r), isPush(r)
 	closed := repo != "" && p.closed(repo) && !g.isProbe(r)
 	anybodyMay := !closed && (g.open || g.AnonymousPull && !push)
+	// A node's login is checked before any repository needs it, so that a wrong one is found in time.
+	testsNodeLogin := r.URL.Path == "/v2/" && r.Header.Get(probe.NodeLoginHeader) != "" && len(p.Accounts) > 0
+	if name, password, ok := r.BasicAuth(); ok && testsNodeLogin {
+		c, _, err := g.verify(r.Context(), p, name, password)
+		return c, err
+	}
 	// A node sends the login of headquarters to its mirror, too. Clients test a login at /v2/, so it counts there.
 	if anybodyMay && (repo != "" || !g.checksPasswords(p)) {
 		return client{}, nil

@@ -69,13 +69,13 @@ func (g *gate) verify(ctx context.Context, p *rules, name, password string) (_ c
 func (g *gate) refuse(w http.ResponseWriter, r *http.Request, p *rules, err error) {
 	writes := isPush(r) && r.URL.Path != tokenPath
 	passwordHelps := g.users != nil || p.closes() && !writes
-	onlyLoginIsTooNarrow := errors.Is(err, errAccountScope) && r.Header.Get(probe.NodeLoginHeader) == ""
+	mayHavePodSecret := r.Header.Get(probe.NodeLoginHeader) != ""
 	status, code := http.StatusUnauthorized, "UNAUTHORIZED"
 	switch {
 	case errors.Is(err, htpasswd.ErrBusy):
 		status, code = http.StatusTooManyRequests, "TOOMANYREQUESTS"
 		w.Header().Set("Retry-After", "5")
-	case !passwordHelps, errors.Is(err, errAccountPushes), onlyLoginIsTooNarrow:
+	case !passwordHelps, errors.Is(err, errAccountPushes), errors.Is(err, errAccountScope) && !mayHavePodSecret:
 		status, code = http.StatusForbidden, "DENIED"
 	case g.givesTokens(p) && expectsToken(r):
 		if shouldAskForPort(r) {

@@ -422,11 +422,11 @@ func dropInvalidLists(h *treev1.SiteHealth) {
 		func(p string) bool { return pattern.Syntax(p) != nil }) {
 		h.Pull = nil
 	}
-	if robots := h.GetPull().GetRobots(); len(robots) > maxNames || slices.ContainsFunc(robots,
-		func(r *treev1.RobotDifference) bool {
-			return !message.ValidText(r.GetAccount(), r.GetState(), r.GetProject())
-		}) {
-		h.Pull.Robots, h.Pull.RobotsCompared = nil, false
+	isInvalidRobot := func(r *treev1.RobotDifference) bool {
+		return !message.ValidText(r.GetAccount(), r.GetState(), r.GetProject())
+	}
+	if robots := h.GetPull().GetRobots(); len(robots) > maxNames || slices.ContainsFunc(robots, isInvalidRobot) {
+		h.Pull.Robots, h.Pull.RobotsChecksum = nil, 0
 	}
 	if len(h.GetPlatforms()) > maxNames || !message.ValidText(h.GetPlatforms()...) {
 		h.Platforms = nil

@@ -11629,7 +11629,7 @@ type PullAccountsResponse struct {
 	SecretChecked bool `protobuf:"varint,5,opt,name=secret_checked,json=secretChecked,proto3" json:"secret_checked,omitempty"`
 	// secret is the one that has matched, if any.
 	Secret *v11.PullSecret `protobuf:"bytes,6,opt,name=secret,proto3" json:"secret,omitempty"`
-	// revoked_until says for each account with revoked secrets until when those were created.
+	// revoked_until has a time for each account. Its secrets that were created up to that time are revoked.
 	RevokedUntil  map[string]*timestamppb.Timestamp `protobuf:"bytes,7,rep,name=revoked_until,json=revokedUntil,proto3" json:"revoked_until,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -3379,8 +3379,8 @@ type PullState struct {
 	StaleRobots bool `protobuf:"varint,4,opt,name=stale_robots,json=staleRobots,proto3" json:"stale_robots,omitempty"`
 	// may_make_private means that the agent has the right to make the projects of its Harbor private.
 	MayMakePrivate bool `protobuf:"varint,5,opt,name=may_make_private,json=mayMakePrivate,proto3" json:"may_make_private,omitempty"`
-	// robots_compared means that robots is current. It is false after an error, and for older agents.
-	RobotsCompared bool `protobuf:"varint,6,opt,name=robots_compared,json=robotsCompared,proto3" json:"robots_compared,omitempty"`
+	// robots_checksum covers the accounts and the secrets that robots is about. It is 0 after an error, and for older agents.
+	RobotsChecksum uint32 `protobuf:"fixed32,6,opt,name=robots_checksum,json=robotsChecksum,proto3" json:"robots_checksum,omitempty"`
 	// robots are the first differences between the site's Harbor and the pull accounts, the worst first.
 	Robots        []*RobotDifference `protobuf:"bytes,7,rep,name=robots,proto3" json:"robots,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3452,11 +3452,11 @@ func (x *PullState) GetMayMakePrivate() bool {
 	return false
 }
 
-func (x *PullState) GetRobotsCompared() bool {
+func (x *PullState) GetRobotsChecksum() uint32 {
 	if x != nil {
-		return x.RobotsCompared
+		return x.RobotsChecksum
 	}
-	return false
+	return 0
 }
 
 func (x *PullState) GetRobots() []*RobotDifference {
@@ -6792,7 +6792,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\bchecksum\x18\x03 \x01(\aR\bchecksum\x12!\n" +
 	"\fstale_robots\x18\x04 \x01(\bR\vstaleRobots\x12(\n" +
 	"\x10may_make_private\x18\x05 \x01(\bR\x0emayMakePrivate\x12'\n" +
-	"\x0frobots_compared\x18\x06 \x01(\bR\x0erobotsCompared\x127\n" +
+	"\x0frobots_checksum\x18\x06 \x01(\aR\x0erobotsChecksum\x127\n" +
 	"\x06robots\x18\a \x03(\v2\x1f.fanout.tree.v1.RobotDifferenceR\x06robots\"t\n" +
 	"\x0fRobotDifference\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\tR\aaccount\x12\x14\n" +

@@ -30,7 +30,7 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 	site := pullrobot.SiteOf(pull.TableOf(snap.Access()), g.Config.Group)
 	shown, err := g.readHarbor(ctx, client, site.Names())
 	if err != nil {
-		g.update(func(s *treev1.PullState) { s.RobotsCompared = false })
+		g.update(func(s *treev1.PullState) { s.RobotsChecksum = 0 })
 		return nil, err
 	}
 	if g.Names.Rules != nil && len(site.Accounts) > 0 {
@@ -40,7 +40,7 @@ func (g *Guard) CheckRobots(ctx context.Context, client *harbor.Client) ([]probl
 	mayBeStale := func(r problem.Robot) bool { return r.State.AllowsTooMuch() || slices.Contains(site.Revoked, r.Account) }
 	g.update(func(s *treev1.PullState) {
 		s.Checksum, s.StaleRobots = site.Checksum(), slices.ContainsFunc(found, mayBeStale)
-		s.RobotsCompared, s.Robots = len(site.Names()) > 0, nil
+		s.RobotsChecksum, s.Robots = site.FullChecksum(), nil
 		for _, r := range found[:min(len(found), maxReportedRobots)] {
 			s.Robots = append(s.Robots,
 				&treev1.RobotDifference{Account: r.Account, State: string(r.State), Project: r.Project, ByHand: r.ByHand})

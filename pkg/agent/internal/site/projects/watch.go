@@ -32,7 +32,7 @@ const (
 	// interval is how often Harbor is asked which of its projects are public.
 	interval = 5 * time.Minute
 	// compareInterval replaces it at headquarters, while the sites close its private projects, or while it has several
-	// Harbors. Their differences are a problem, which should end soon after a person has fixed it.
+	// Harbors. Differences between those are a problem, which should end soon after a person has fixed it.
 	compareInterval = 30 * time.Second
 	// minInterval is the least time between two such questions, and between two updates of the access table.
 	minInterval = 200 * time.Millisecond

@@ -16,6 +16,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -26,6 +27,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
 	"github.com/fanout-io/fanout/internal/names/pattern"
+	"github.com/fanout-io/fanout/internal/probe"
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/rules/pull"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
@@ -52,6 +54,28 @@ type file struct {
 	pull.Rules
 	// Names has the names at headquarters of the repositories that have another name in the registry.
 	Names map[string]string `json:"names,omitempty"`
+}
+
+// atHeadquarters returns the name of a repository at headquarters. The probe gets the project of the repositories beside it.
+func (f file) atHeadquarters(name string) string {
+	if repo, renamed := f.Names[name]; renamed {
+		return repo
+	}
+	if dir, isProbe := strings.CutSuffix(name, "/"+probe.Repository); isProbe {
+		for here, repo := range f.Names {
+			if strings.HasPrefix(here, strings.TrimSuffix(dir, "/library")+"/") { // runtimes add that part for docker.io
+				return naming.ProjectOf(repo) + "/" + probe.Repository
+			}
+		}
+	}
+	return name
+}
+
+// needsLogin is NeedsLogin for a name in the registry. The probe stands for all repositories of its project.
+func (f file) needsLogin(name string) bool {
+	repo := f.atHeadquarters(name)
+	isProbe := strings.HasSuffix(repo, "/"+probe.Repository)
+	return f.NeedsLogin(repo) || isProbe && f.ClosesProject(naming.ProjectOf(repo))
 }
 
 // Keeper owns the rules and their file. It is safe for concurrent use.
@@ -211,18 +235,12 @@ func (k *Keeper) use(f file) {
 	if f.Empty() {
 		return
 	}
-	atHeadquarters := func(name string) string {
-		if repo, renamed := f.Names[name]; renamed {
-			return repo
-		}
-		return name
-	}
 	k.pulls = &registry.EmbeddedPulls{
 		Accounts: map[string][][]byte{},
-		MayPull:  func(account, name string) bool { return f.MayPull(account, atHeadquarters(name)) },
+		MayPull:  func(account, name string) bool { return f.MayPull(account, f.atHeadquarters(name)) },
 	}
 	if f.Closes() {
-		k.pulls.NeedsLogin = func(name string) bool { return f.NeedsLogin(atHeadquarters(name)) }
+		k.pulls.NeedsLogin = f.needsLogin
 	}
 	for _, a := range f.Accounts {
 		for _, hash := range a.Hashes {

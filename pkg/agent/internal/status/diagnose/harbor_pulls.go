@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/fanout-io/fanout/internal/install/harborrights"
-	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/harbor"
 )
@@ -17,11 +16,7 @@ func (d *Doctor) checkPullRobots(ctx context.Context, client *harbor.Client, com
 		return []Check{Unknown(name, "Harbor does not list its robots: "+wording.Error(err))}
 	}
 	for _, r := range robots {
-		about := cause.RobotNotVerified
-		if r.State.IsFault() {
-			about = cause.RobotDiffers
-		}
-		out = append(out, Warn(name, r.Summary().GetText(), r.Fix(command).GetText()).about(about))
+		out = append(out, Warn(name, r.Summary().GetText(), r.Fix(command).GetText()).about(r.State.Cause()))
 	}
 	return out
 }

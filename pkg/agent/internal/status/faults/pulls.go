@@ -133,20 +133,22 @@ func (f Fabric) PullAccount(before, after *catalogv1.PullAccount, sites []*treev
 		isHarbor := h.GetRegistryType() == registry.TypeHarbor
 		atHeadquarters := h.GetGroup() == f.groups[0].Path
 		needsRobot := isHarbor && is
-		losesSecret := len(after.GetSecrets()) < len(before.GetSecrets())
+		mayHaveOriginal := isHarbor && atHeadquarters
+		losesSecret := after != nil && len(after.GetSecrets()) < len(before.GetSecrets())
 		revoked := before != nil && after == nil
 		tooOld := h.GetRegistryType() == embedded && h.GetVersion() != "" && h.GetPull() == nil
 		switch {
 		case needsRobot && len(after.GetSecrets()) > 1:
 			found.add(h, "a robot has only one secret, so the old one ends when you run 'fanoutctl harbor setup --pull-account'; "+
 				"do that when the clusters of these sites change their pull secret")
-		case needsRobot && losesSecret:
-			found.add(h, "a robot that has the ended secret keeps it until you run 'fanoutctl harbor setup --pull-account'; "+
+		case losesSecret && (needsRobot || mayHaveOriginal):
+			found.add(h, "a robot that has the removed secret keeps it until you run 'fanoutctl harbor setup --pull-account'; "+
 				"'fanoutctl status' says which of these sites need that")
 		case needsRobot:
 			found.add(h, "Harbor does not follow by itself; run 'fanoutctl harbor setup --pull-account' at these sites")
-		case isHarbor && revoked && atHeadquarters:
-			found.add(h, "if headquarters' Harbor has a robot of this name, it keeps working until you disable it there")
+		case mayHaveOriginal && revoked:
+			found.add(h, "if headquarters' Harbor has a robot of this name, it keeps working until you disable it there; "+
+				"'fanoutctl harbor setup' does that if --pull-account has named it before")
 		case isHarbor && was && !is:
 			found.add(h, "a robot of this name keeps working in Harbor until you run 'fanoutctl harbor setup' at these sites")
 		case is && tooOld:

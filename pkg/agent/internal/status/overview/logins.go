@@ -34,9 +34,8 @@ func (o *Overview) addLogins(groups []*adminv1.TreeGroup, sites map[string][]*tr
 
 // robotsOf returns the differences that a site with a Harbor has reported. Silence about an account is a difference, too.
 func robotsOf(h *treev1.SiteHealth, table pull.Table) []*treev1.RobotDifference {
-	state, wanted := h.GetPull(), pullrobot.SiteOf(table, h.GetGroup()).Checksum()
-	isCurrent := state.GetChecksum() == wanted && (wanted == 0 || state.GetRobotsCompared())
-	if isCurrent {
+	state := h.GetPull()
+	if state.GetRobotsChecksum() == pullrobot.SiteOf(table, h.GetGroup()).FullChecksum() {
 		return state.GetRobots()
 	}
 	return append(slices.Clone(state.GetRobots()), &treev1.RobotDifference{State: string(problem.RobotNotCompared)})
