@@ -118,7 +118,7 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 		return nil, nil, fmt.Errorf("%s:%d: %s", name, flaw.Line, flaw.Text)
 	}
 	c := defaults()
-	dec := yaml.NewDecoder(bytes.NewReader(inHours(data, &doc)))
+	dec := yaml.NewDecoder(bytes.NewReader(respell(data, &doc)))
 	dec.KnownFields(true)
 	if err := dec.Decode(&c); err != nil && !errors.Is(err, io.EOF) {
 		return nil, nil, decodeError(name, &doc, err)
@@ -136,12 +136,31 @@ func parseText(name string, data []byte, lookup func(string) (string, bool)) (*C
 	return &c, v, nil
 }
 
-// inHours rewrites the durations with days, which the YAML decoder can't read. It edits the text, because only the
-// decoder of a text refuses unknown keys. The lines keep their numbers.
-func inHours(data []byte, doc *yaml.Node) []byte {
+// decoderSpelling returns a value as the YAML decoder needs it. That reads no durations with days, and in quotes it
+// reads "yes", but not "true".
+func decoderSpelling(path string, v *yaml.Node) string {
+	on, isBoolean := textfile.Boolean(v.Value)
+	mayChange := v.Kind == yaml.ScalarNode && v.ShortTag() == "!!str" && v.Anchor == "" // an alias may need the text
+	if isBoolean && mayChange && holds(path, "bool") {
+		if on {
+			return "yes"
+		}
+		return "no"
+	}
+	if hours := duration.InHours(v.Value); hours != v.Value && holds(path, "time.Duration") {
+		return hours
+	}
+	return v.Value
+}
+
+// respell rewrites the values that the YAML decoder can't read. It edits the text, because only the decoder of a text
+// refuses unknown keys. The lines keep their numbers.
+func respell(data []byte, doc *yaml.Node) []byte {
 	var values []*yaml.Node
+	spellings := map[*yaml.Node]string{}
 	find(doc, func(path string, _, v *yaml.Node) bool {
-		if duration.InHours(v.Value) != v.Value && holds(path, "time.Duration") {
+		if spelling := decoderSpelling(path, v); spelling != v.Value {
+			spellings[v] = spelling
 			values = append(values, v)
 		}
 		return false
@@ -151,7 +170,7 @@ func inHours(data []byte, doc *yaml.Node) []byte {
 		i := min(v.Line, len(lines)) - 1
 		line := []rune(lines[i])
 		at := min(v.Column-1, len(line))
-		lines[i] = string(line[:at]) + strings.Replace(string(line[at:]), v.Value, duration.InHours(v.Value), 1)
+		lines[i] = string(line[:at]) + strings.Replace(string(line[at:]), v.Value, spellings[v], 1)
 	}
 	return []byte(strings.Join(lines, "\n"))
 }

@@ -27,10 +27,17 @@ func (s *Site) ReadSettings(file string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", file, err)
 	}
+	// These are all texts. Only config.Parse knows each spelling of the other values, and checks them later.
 	var known struct {
 		DataDir  string `yaml:"dataDir"`
 		HTTP     struct{ Listen string }
-		Registry config.Registry
+		Registry struct {
+			Type, URL, Username, Listen, Data string
+
+			PasswordFile string `yaml:"passwordFile"`
+			CAFile       string `yaml:"caFile"`
+			Auth         map[string]string
+		}
 	}
 	if err := doc.Decode(&known); err != nil {
 		return fmt.Errorf("%s: %w", file, textfile.Shorten(err))
@@ -51,7 +58,8 @@ func (s *Site) ReadSettings(file string) error {
 	r.CAFile = cmp.Or(r.CAFile, known.Registry.CAFile)
 	r.Listen = cmp.Or(r.Listen, known.Registry.Listen)
 	r.Data = cmp.Or(r.Data, known.Registry.Data)
-	r.Auth = cmp.Or(r.Auth, known.Registry.Auth)
+	anonymousPull, _ := textfile.Boolean(known.Registry.Auth["anonymousPull"])
+	r.Auth = cmp.Or(r.Auth, config.RegistryAuth{Htpasswd: known.Registry.Auth["htpasswd"], AnonymousPull: anonymousPull})
 	s.Extra = data
 	return nil
 }

@@ -129,3 +129,16 @@ func TestReadSettings_Refuses(t *testing.T) {
 		}
 	}
 }
+
+// TestReadSettings_Spellings: the file may spell its values as fanoutd.yaml does.
+func TestReadSettings_Spellings(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "settings.yaml")
+	if err := os.WriteFile(file, []byte(`registry: {auth: {anonymousPull: "True"}, gc: {interval: 7d}}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var s Site
+	if err := s.ReadSettings(file); err != nil || !s.Registry.Auth.AnonymousPull {
+		t.Errorf("got %+v, %v", s.Registry.Auth, err)
+	}
+}

@@ -172,12 +172,9 @@ func (o object) patterns(key, fix string, required bool) []string {
 }
 
 func (v value) boolean() bool {
-	switch v.node.Value {
-	case "true":
-		return true
-	case "false":
-		return false
+	on, ok := textfile.Boolean(v.node.Value)
+	if !ok {
+		v.fail("%s is neither true nor false; write one of them", v.shown())
 	}
-	v.fail("%s is neither true nor false; write one of them", v.shown())
-	return false
+	return on
 }
