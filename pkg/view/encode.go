@@ -8,6 +8,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/fanout-io/fanout/internal/files/textfile"
 	"github.com/fanout-io/fanout/internal/names/pasted"
 )
 
@@ -89,7 +90,7 @@ func yamlNode(dec *json.Decoder) (*yaml.Node, error) {
 		_, err := dec.Token()
 		return n, err
 	case string:
-		return scalar("!!str", v)
+		return textfile.TextNode(v), nil
 	case json.Number:
 		if bytes.ContainsAny([]byte(v), ".eE") {
 			return scalar("!!float", v.String())

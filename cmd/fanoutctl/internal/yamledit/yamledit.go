@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/fanout-io/fanout/internal/files/textfile"
 )
 
 // ErrLayout means that the text is written in a way that Set does not change, for example with anchors.
@@ -109,9 +111,9 @@ func editFlow(text string, lines []string, keys *yaml.Node, key, value string) s
 	k, v := lookup(keys, key)
 	switch {
 	case k == nil && value != "":
-		keys.Content = append(keys.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key}, &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: value})
+		keys.Content = append(keys.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key}, textfile.TextNode(value))
 	case value != "":
-		*v = yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: value}
+		*v = *textfile.TextNode(value)
 	case k != nil:
 		i := slices.Index(keys.Content, k)
 		keys.Content = slices.Delete(keys.Content, i, i+2)

@@ -27,7 +27,7 @@ func TestSet(t *testing.T) {
 		{"remove a mapping", "registry:\n  url:\n    a: b\n    c: [d]\n  type: oci\n", "url", "", "registry:\n  type: oci\n"},
 		{"remove in braces", "registry: {url: {a: b}, type: oci}\n", "url", "", "registry: {type: oci}\n"},
 		{"remove nothing", "registry: {type: oci}\n", "url", "", "registry: {type: oci}\n"},
-		{"characters", "a: 深圳\nregistry: {深: 圳, url: x}\n", "url", "y", "a: 深圳\nregistry: {深: 圳, url: y}\n"},
+		{"characters", "a: 深圳\nregistry: {深: 圳, url: x}\n", "url", "y", "a: 深圳\nregistry: {深: 圳, url: \"y\"}\n"},
 		{"an anchor", "a: &r {type: oci}\nregistry: *r\n", "url", "https://h", ""},
 		{"several lines", "registry:\n  url: >-\n    a\n    b\n", "url", "https://h", ""},
 		{"a comment in braces", "registry: {type: oci, # this\n  url: x}\n", "url", "https://h", ""},
