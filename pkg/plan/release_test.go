@@ -40,6 +40,19 @@ func TestParseRelease_Sum(t *testing.T) {
 	}
 }
 
+// TestParseRelease_InvisibleCause: the cause comes first, even if the parser blames an earlier line.
+func TestParseRelease_InvisibleCause(t *testing.T) {
+	for spec, want := range map[string]string{
+		"\n  version: v1\n\trefs: [a/b:1]": "f:6: is indented by a tab",
+		"\n\u00a0\u00a0version: v1":        "f:5: has a no-break space",
+	} {
+		_, err := plan.ParseRelease("f", fileOf("Release", spec), time.LoadLocation)
+		if err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("got %v, want %s", err, want)
+		}
+	}
+}
+
 func FuzzParseRelease(f *testing.F) {
 	addCorpus(f)
 	f.Fuzz(func(t *testing.T, data []byte) {

@@ -57,15 +57,16 @@ func (s *source) fail(line int, key, format string, args ...any) {
 	s.problems = append(s.problems, problem{line, where + fmt.Sprintf(format, args...)})
 }
 
-// err joins all errors in the order of the file.
+// err joins all errors in the order of the file. A character that can't be seen comes first, because it can be the
+// cause of the others.
 func (s *source) err() error {
-	if flaw := textfile.Suspect(s.text); flaw != nil && len(s.problems) > 0 {
-		s.problems = append([]problem{{flaw.Line, fmt.Sprintf("%s:%d: %s", s.name, flaw.Line, flaw.Text)}}, s.problems...)
-	}
 	slices.SortStableFunc(s.problems, func(a, b problem) int {
 		return cmp.Or(cmp.Compare(a.line, b.line), strings.Compare(a.text, b.text))
 	})
 	var errs []error
+	if flaw := textfile.Suspect(s.text); flaw != nil && len(s.problems) > 0 {
+		errs = append(errs, fmt.Errorf("%s:%d: %s", s.name, flaw.Line, flaw.Text))
+	}
 	for i, p := range s.problems {
 		if i == maxProblems {
 			errs = append(errs, fmt.Errorf("%s: more errors are not shown", s.name))

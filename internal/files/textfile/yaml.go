@@ -49,7 +49,7 @@ func ParseYAML(data []byte) (text []byte, doc *yaml.Node, err error) {
 		doc = &yaml.Node{}
 		if err := yaml.Unmarshal(text, doc); err == nil {
 			flaw = Undecodable(doc)
-		} else if flaw = Unquoted(text); flaw == nil {
+		} else if flaw = cmp.Or(Unquoted(text), Suspect(text)); flaw == nil {
 			return nil, nil, err
 		}
 	}

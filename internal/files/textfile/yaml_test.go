@@ -31,3 +31,10 @@ func TestYAML(t *testing.T) {
 		}
 	}
 }
+
+func TestParseYAML_NamesATab(t *testing.T) {
+	_, _, err := ParseYAML([]byte("a:\n  b: 1\n\tc: 2\n"))
+	if err == nil || !strings.HasPrefix(err.Error(), "line 3: is indented by a tab") {
+		t.Errorf("got %v", err)
+	}
+}
