@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -67,18 +68,19 @@ func (f *pinFlags) duration() *durationpb.Duration {
 }
 
 // imageIDs returns the different image IDs in a text, without the prefixes of container runtimes.
-func imageIDs(text string) (ids []string) {
+func imageIDs(text []byte) (ids []string) {
 	seen := map[string]bool{"": true, "<none>": true}
 	separates := func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune("\"',;\uFEFF\u200B", r) }
-	for line := range strings.Lines(text) {
-		line, _, _ = strings.Cut(line, "#")
-		for id := range strings.FieldsFuncSeq(line, separates) {
+	for line := range bytes.Lines(text) {
+		line, _, _ = bytes.Cut(line, []byte("#"))
+		for field := range bytes.FieldsFuncSeq(line, separates) {
+			id := strings.ToValidUTF8(string(field[:min(len(field), maxIDLength)]), "")
 			if _, rest, ok := strings.Cut(id, "://"); ok {
 				id = rest
 			} else if !strings.Contains(id, "]:") { // the brackets of a list, and not of an IPv6 address
 				id = strings.Trim(id, "[]")
 			}
-			if id = strings.ToValidUTF8(id[:min(len(id), maxIDLength)], ""); !seen[id] {
+			if !seen[id] {
 				ids, seen[id] = append(ids, id), true
 			}
 		}
@@ -99,7 +101,7 @@ func (a *app) readImageIDs(name string) ([]string, error) {
 	if flaw != nil {
 		return nil, fmt.Errorf("%s: line %d %s", name, flaw.Line, flaw.Text)
 	}
-	ids := imageIDs(string(text))
+	ids := imageIDs(text)
 	if len(ids) == 0 { // the command before it may have failed, and pins would end unnoticed
 		return nil, &advice.Problem{What: name + " has no image IDs", Hint: "To list them, run: kubectl get pods -A -o jsonpath='{..imageID}'"}
 	}

@@ -1,6 +1,7 @@
 package files
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"os"
@@ -25,7 +26,22 @@ func ReadFileUpTo(name string, limit int) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
-	return Read(name, f, limit)
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() {
+		return Read(name, f, limit)
+	}
+	if info.Size() > int64(limit) {
+		return nil, tooLarge(name, limit)
+	}
+	// A buffer that grows would need twice the memory.
+	data := bytes.NewBuffer(make([]byte, 0, info.Size()+bytes.MinRead))
+	if _, err := data.ReadFrom(io.LimitReader(f, int64(limit)+1)); err != nil {
+		return nil, err
+	}
+	if data.Len() > limit { // the file has grown
+		return nil, tooLarge(name, limit)
+	}
+	return data.Bytes(), nil
 }
 
 // Read reads a stream of at most limit bytes, which is a multiple of 1 MiB. name is for the error.
@@ -35,7 +51,11 @@ func Read(name string, r io.Reader, limit int) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	case len(data) > limit:
-		return nil, fmt.Errorf("%s is larger than %d MiB; check that this is the right file", name, limit>>20)
+		return nil, tooLarge(name, limit)
 	}
 	return data, nil
+}
+
+func tooLarge(name string, limit int) error {
+	return fmt.Errorf("%s is larger than %d MiB; check that this is the right file", name, limit>>20)
 }

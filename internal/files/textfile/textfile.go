@@ -18,7 +18,7 @@ type Flaw struct {
 }
 
 // Decode returns a file's text as UTF-8 without a byte-order mark. It decodes UTF-16 only with that mark. Any
-// other encoding is an error, because guessing it could change the text.
+// other encoding is an error, because guessing it could change the text. The result may share memory with data.
 func Decode(data []byte) ([]byte, *Flaw) {
 	if text, ok := bytes.CutPrefix(data, []byte("\xEF\xBB\xBF")); ok {
 		data = text
@@ -27,7 +27,9 @@ func Decode(data []byte) ([]byte, *Flaw) {
 	} else if text, ok := bytes.CutPrefix(data, []byte("\xFE\xFF")); ok {
 		data = fromUTF16(text, binary.BigEndian)
 	}
-	data = bytes.ReplaceAll(data, []byte("\n\uFEFF"), []byte("\n")) // of files that were joined
+	if joined := []byte("\n\uFEFF"); bytes.Contains(data, joined) { // the mark of a second file
+		data = bytes.ReplaceAll(data, joined, []byte("\n"))
+	}
 	for i := 0; i < len(data); {
 		r, size := utf8.DecodeRune(data[i:])
 		what := ""
