@@ -15,7 +15,10 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
+
+	"go.yaml.in/yaml/v3"
 
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/textfile"
@@ -166,7 +169,24 @@ func decode(text []byte, keys *map[string]any) error {
 	if err != nil {
 		return err
 	}
+	asTexts(doc)
 	return doc.Decode(keys)
+}
+
+// asTexts marks all values as texts, and gives each boolean one spelling. To the agent, the label 12 is the same
+// as "12", but 1.10 differs from 1.1.
+func asTexts(n *yaml.Node) {
+	switch n.ShortTag() {
+	case "!!int", "!!float", "!!bool", "!!timestamp":
+		n.Tag = "!!str"
+	}
+	for i, child := range n.Content {
+		asTexts(child)
+		isKey := n.Kind == yaml.MappingNode && i%2 == 0
+		if on, isBoolean := textfile.Boolean(child.Value); isBoolean && !isKey {
+			child.Value = strconv.FormatBool(on)
+		}
+	}
 }
 
 // otherKeys returns the full names of the keys in want that have another value in have.
