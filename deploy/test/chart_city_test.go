@@ -143,3 +143,30 @@ func TestChart_RefusesCities(t *testing.T) {
 		}
 	}
 }
+
+// TestChart_PodMetadata: the pods that only pull the image have the user's labels and annotations, too.
+func TestChart_PodMetadata(t *testing.T) {
+	t.Parallel()
+	r := mustRender(t, cluster{}, joinedCity+onePod+exposed+
+		"podLabels: {team: a, app.kubernetes.io/name: fanout}\npodAnnotations: {linkerd.io/inject: disabled}")
+	for name, pod := range map[string]corev1.PodTemplateSpec{
+		"fanout-pull":  only[*batchv1.Job](t, r).Spec.Template,
+		"fanout-image": only[*appsv1.DaemonSet](t, r).Spec.Template,
+	} {
+		hasValues := pod.Labels["team"] == "a" && pod.Annotations["linkerd.io/inject"] == "disabled"
+		if !hasValues || pod.Labels["app.kubernetes.io/name"] != name {
+			t.Errorf("%s has %v and %v", name, pod.Labels, pod.Annotations)
+		}
+	}
+}
+
+// TestChart_SizeWithFraction compares 1.5Ti with volumes that exist, as Kubernetes writes their sizes.
+func TestChart_SizeWithFraction(t *testing.T) {
+	t.Parallel()
+	for size, smaller := range map[string]bool{"1Ti": true, "1536Gi": false, "1759218604441600m": false} {
+		r := mustRender(t, cluster{replicas: 3, size: size}, joinedCity+exposed+"persistence: {size: 1.5Ti}")
+		if strings.Contains(r.notes, "enlarge them") != smaller {
+			t.Errorf("with volumes of %s, the notes are\n%s", size, r.notes)
+		}
+	}
+}

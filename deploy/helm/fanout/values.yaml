@@ -40,7 +40,7 @@ expose:
   # With NodePort, the hosts lead to any node. With LoadBalancer or ClusterIP, they lead to the service NAME-registry.
   # With HostPort, they lead to the node of the only pod.
   type: NodePort
-  port: 0                    # 0 means 30500 for NodePort, and otherwise 5000
+  port: 0                    # 0 means 30500 for NodePort, and otherwise 5000. Node ports are usually 30000 to 32767.
   ip: ""                     # the address to ask for, with LoadBalancer or ClusterIP
   annotations: {}
 
@@ -64,7 +64,7 @@ tls:
   dnsNames: []               # more names for clients of an embedded registry with registry.auth
 
 # More keys of fanoutd.yaml: see docs/configuration.md. They replace those that the chart sets.
-# ${NAME} stands for a variable that env defines.
+# ${NAME} stands for a variable that env defines. Put texts such as "1.10", "0755" and "no" in quotes.
 config: {}
 secrets: []                  # secrets to mount. In config, name their files as /etc/fanout/secrets/NAME/KEY
 env: []                      # such as [{name: OTEL_EXPORTER_OTLP_ENDPOINT, value: "http://collector:4318"}]
@@ -87,6 +87,7 @@ resources:
 antiAffinity: preferred      # or required: never two pods on one node
 nodeSelector: {}
 tolerations: []
+# These are for all pods, including that of the job before an upgrade. A sidecar must let that job end.
 podAnnotations: {}
 podLabels: {}
 

@@ -142,6 +142,15 @@ than these values has none of them.
 {{- mergeOverwrite $config (deepCopy .Values.config) | toYaml -}}
 {{- end -}}
 
+{{/* The labels and annotations of a pod that is no site. Its name keeps it out of the sites' services. */}}
+{{- define "fanout.podMetadata" -}}
+{{- $own := dict "app.kubernetes.io/name" .name "app.kubernetes.io/instance" (include "fanout.name" .root) -}}
+labels: {{- mergeOverwrite (deepCopy .root.Values.podLabels) $own | toYaml | nindent 2 }}
+{{- with .root.Values.podAnnotations }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
+
 {{/* What all pods of a release share. */}}
 {{- define "fanout.podSettings" -}}
 automountServiceAccountToken: false
@@ -198,11 +207,11 @@ securityContext:
 {{- end -}}
 {{- end -}}
 
-{{/* The bytes of a quantity such as 40Gi. */}}
+{{/* The bytes of a quantity such as 40Gi or 1.5Ti. Kubernetes stores 1.1Ti in thousandths of a byte, with the unit m. */}}
 {{- define "fanout.bytes" -}}
-{{- $units := dict "" 1 "k" 1000 "M" 1000000 "G" 1000000000 "T" 1000000000000 "P" 1000000000000000 -}}
+{{- $units := dict "m" 0.001 "" 1 "k" 1000 "M" 1000000 "G" 1000000000 "T" 1000000000000 "P" 1000000000000000 -}}
 {{- $units = merge $units (dict "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "Pi" 1125899906842624) -}}
-{{- mul (regexFind "^[0-9]+" . | int64) (get $units (regexFind "[A-Za-z]*$" .)) -}}
+{{- mulf (regexFind "^[0-9.]+" . | float64) (get $units (regexFind "[A-Za-z]*$" .)) | int64 -}}
 {{- end -}}
 
 {{/* The bytes of config.limits.spool, such as 20GiB, as fanoutd reads it. */}}

@@ -19,8 +19,7 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: fanout-image, app.kubernetes.io/instance: {{ $name }}}
   template:
-    metadata:
-      labels: {app.kubernetes.io/name: fanout-image, app.kubernetes.io/instance: {{ $name }}}
+    metadata: {{- include "fanout.podMetadata" (dict "root" . "name" "fanout-image") | nindent 6 }}
     spec:
       {{- include "fanout.podSettings" . | nindent 6 }}
       containers:
@@ -60,11 +59,12 @@ spec:
   activeDeadlineSeconds: 240
   ttlSecondsAfterFinished: 3600
   template:
+    metadata: {{- include "fanout.podMetadata" (dict "root" $ "name" "fanout-pull") | nindent 6 }}
     spec:
       {{- include "fanout.podSettings" $ | nindent 6 }}
       restartPolicy: Never
       {{- if $node }}
-      nodeName: {{ $node }}
+      nodeName: {{ quote $node }}
       {{- else }}
       affinity:
         podAffinity:

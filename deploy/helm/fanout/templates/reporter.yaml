@@ -21,11 +21,7 @@ spec:
   selector:
     matchLabels: {{- toYaml $selector | nindent 6 }}
   template:
-    metadata:
-      labels: {{- mergeOverwrite (deepCopy .Values.podLabels) $selector | toYaml | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+    metadata: {{- include "fanout.podMetadata" (dict "root" . "name" "fanout-reporter") | nindent 6 }}
     spec:
       {{- set (include "fanout.podSettings" . | fromYaml) "automountServiceAccountToken" true | toYaml | nindent 6 }}
       serviceAccountName: {{ $name }}
