@@ -3,9 +3,27 @@
   hosts: fanout
   become: true
   gather_facts: false
-  vars_files: [vars/main.yml]
+  vars_files: [vars/main.yml, vars/keys.yml]
   tasks:
     - ansible.builtin.import_tasks: tasks/facts.yml
+
+    - name: Look for a site
+      ansible.builtin.stat: {path: "{{ config }}"}
+      register: configuration
+
+    # A site that exists keeps its configuration.
+    - ansible.builtin.import_tasks: tasks/texts.yml
+      vars:
+        text_variables:
+          - fanout_group
+          - fanout_settings
+          - fanout_host
+          - fanout_registry_host
+          - fanout_registry_username
+          - fanout_registry_password
+          - fanout_harbor_username
+          - fanout_harbor_password
+      when: not configuration.stat.exists
 
     - name: Install a missing package
       when: not installed.stdout
@@ -31,10 +49,6 @@
         mode: "0600"
       when: fanout_registry_password is defined
       no_log: true
-
-    - name: Look for a site
-      ansible.builtin.stat: {path: "{{ config }}"}
-      register: configuration
 
     - name: Sort the machines
       ansible.builtin.group_by:

@@ -5,6 +5,12 @@
 {{- $headquarters := include "fanout.isHeadquarters" . -}}
 {{- $several := gt (int .Values.replicas) 1 -}}
 
+{{- /* A value with which the pods run already does not stop an upgrade. The notes name it. */ -}}
+{{- $configMap := lookup "v1" "ConfigMap" .Release.Namespace (include "fanout.name" .) -}}
+{{- with include "fanout.askForQuotes" (dict "root" . "except" (dig "data" "fanoutd.yaml" "{}" $configMap | fromYaml)) -}}
+  {{- fail . -}}
+{{- end -}}
+
 {{- $spool := dig "limits" "spool" "20GiB" .Values.config | toJson | trimAll "\"" -}}
 {{- $size := .Values.persistence.size -}}
 {{- if not (contains "${" $spool) -}}

@@ -59,7 +59,7 @@ spec:
         {{- end }}
         {{- if .Values.registry.secret }}
         - name: REGISTRY_USERNAME
-          valueFrom: {secretKeyRef: {name: {{ .Values.registry.secret }}, key: username}}
+          valueFrom: {secretKeyRef: {name: {{ quote .Values.registry.secret }}, key: username}}
         {{- end }}
         {{- with .Values.env }}{{ toYaml . | nindent 8 }}{{- end }}
         ports:
@@ -152,21 +152,21 @@ spec:
       {{- if $trust }}
       - name: trust
         secret:
-          secretName: {{ $trust }}
+          secretName: {{ quote $trust }}
           defaultMode: 0440
           items: [{key: root.pub, path: root.pub}, {key: signing.key, path: signing.key}]
       {{- end }}
       {{- if .Values.registry.secret }}
       - name: registry
-        secret: {secretName: {{ .Values.registry.secret }}, defaultMode: 0440}
+        secret: {secretName: {{ quote .Values.registry.secret }}, defaultMode: 0440}
       {{- end }}
       {{- if .Values.registry.caSecret }}
       - name: registry-ca
-        secret: {secretName: {{ .Values.registry.caSecret }}, defaultMode: 0440, items: [{key: ca.crt, path: ca.crt}]}
+        secret: {secretName: {{ quote .Values.registry.caSecret }}, defaultMode: 0440, items: [{key: ca.crt, path: ca.crt}]}
       {{- end }}
       {{- range $i, $secret := .Values.secrets }}
       - name: secret-{{ $i }}
-        secret: {secretName: {{ $secret }}, defaultMode: 0440}
+        secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
       {{- end }}
   {{- $claim := include "fanout.claim" . | fromYaml }}
   volumeClaimTemplates:
@@ -175,7 +175,7 @@ spec:
     spec:
       accessModes: [ReadWriteOnce]
       {{- with $claim.storageClass }}
-      storageClassName: {{ . }}
+      storageClassName: {{ quote . }}
       {{- end }}
       resources:
         requests: {storage: {{ $claim.size }}}

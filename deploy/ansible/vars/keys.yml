@@ -1,0 +1,22 @@
+# The keys of fanoutd.yaml that take a number, a quantity or a boolean. All others take text.
+non_text_keys:
+  - authority.lifetime
+  - fabric.siblings
+  - holds.duration
+  - http.hostsOnlyForPage
+  - limits.deltaMemory
+  - limits.deltaScratch
+  - limits.download
+  - limits.spool
+  - limits.upload
+  - publish.copies
+  - publish.deleteLimit
+  - raft.standby
+  - registry.auth.anonymousPull
+  - registry.gc.grace
+  - registry.gc.interval
+  - registry.insecureSkipVerify
+  - scrub.interval
+  - subscribe.keep
+  - sweep.interval
+  - tls.renew
