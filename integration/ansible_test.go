@@ -42,21 +42,21 @@ const inventory = `fanout:
 type fleet struct {
 	t     *testing.T
 	dir   string
-	dist  string // has the package
+	dist  string   // has the package
+	sites []string // in the order of the inventory
 	hosts map[string]*host
 }
 
-var fleetSites = []string{"sz-a", "hq-a", "hq-b", "hq-c", "gd-a"}
-
-func newFleet(t *testing.T) *fleet {
+// newFleet starts the hosts. The caller writes inventory.yml.
+func newFleet(t *testing.T, sites ...string) *fleet {
 	for _, program := range []string{"ansible-playbook", "dpkg-deb", "/lib/systemd/systemd"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("the playbooks need %s", program)
 		}
 	}
 	net := newCable(t)
-	f := &fleet{t: t, dir: t.TempDir(), dist: quickPackage(t, "1"), hosts: map[string]*host{}}
-	for _, name := range fleetSites {
+	f := &fleet{t: t, dir: t.TempDir(), dist: quickPackage(t, "1"), sites: sites, hosts: map[string]*host{}}
+	for _, name := range f.sites {
 		h := net.systemdHost(name)
 		h.appendFile("root/bin/fanoutd", notingProgram)
 		h.appendFile("root/bin/fanoutctl", notingProgram)
@@ -65,7 +65,6 @@ func newFleet(t *testing.T) *fleet {
 		f.setAddress(name, h.pid)
 	}
 	f.write("ssh", enterHost, 0o700)
-	f.write("inventory.yml", fmt.Sprintf(inventory, f.hosts["sz-a"].serveEmptyHarbor(), harbortest.AdministratorPassword), 0o600)
 	return f
 }
 
@@ -117,7 +116,7 @@ func (f *fleet) stops(line, reason string) {
 
 // everywhere returns what a line prints on all hosts.
 func (f *fleet) everywhere(line string) (out string) {
-	for _, name := range fleetSites {
+	for _, name := range f.sites {
 		out += f.hosts[name].run(line)
 	}
 	return out
@@ -128,7 +127,7 @@ func (f *fleet) changesNothing(line string) {
 	f.t.Helper()
 	const state = `sh -c "systemctl show -p InvocationID fanoutd; sha256sum /etc/fanout/*.yaml /etc/fanout/tls.*"`
 	before := f.everywhere(state)
-	if out := f.play(line); strings.Count(out, "changed=0 ") != len(fleetSites) {
+	if out := f.play(line); strings.Count(out, "changed=0 ") != len(f.sites) {
 		f.t.Errorf("%s reports changes:\n%s", line, out)
 	}
 	if after := f.everywhere(state); after != before {
@@ -140,11 +139,11 @@ func (f *fleet) changesNothing(line string) {
 func (f *fleet) hasVersions(want string) {
 	f.t.Helper()
 	var got []string
-	for _, name := range fleetSites {
+	for _, name := range f.sites {
 		got = append(got, f.hosts[name].packageVersion())
 	}
 	if strings.Join(got, " ") != want {
-		f.t.Fatalf("%s have the versions %s, want %s", fleetSites, got, want)
+		f.t.Fatalf("%s have the versions %s, want %s", f.sites, got, want)
 	}
 }
 
@@ -178,7 +177,8 @@ func TestAnsible_Long(t *testing.T) {
 		t.Skip("long: make test-long runs it")
 	}
 	t.Parallel()
-	f := newFleet(t)
+	f := newFleet(t, "sz-a", "hq-a", "hq-b", "hq-c", "gd-a")
+	f.write("inventory.yml", fmt.Sprintf(inventory, f.hosts["sz-a"].serveEmptyHarbor(), harbortest.AdministratorPassword), 0o600)
 	first, second := f.hosts["hq-a"], f.hosts["hq-b"]
 	synced := func() { second.waitOutput("fanoutctl tree", "3 groups, 5 sites: 4 synced") } // and the witness
 

@@ -120,3 +120,8 @@
     - name: Turn on the daily backup of headquarters
       ansible.builtin.systemd: {name: fanout-backup.timer, enabled: true, state: started}
       when: inventory_hostname in headquarters
+
+- name: Set up the pull accounts, if the inventory asks for them
+  ansible.builtin.import_playbook: pull-accounts.yml
+  vars:
+    skip_site: "{{ not query('varnames', '^fanout_(pull_secrets|follow_private)$') }}"

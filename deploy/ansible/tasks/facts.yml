@@ -1,7 +1,4 @@
-- name: Read the group of each site
-  ansible.builtin.set_fact:
-    group_of: "{{ dict(sites | zip(sites | map('extract', hostvars, 'fanout_group'))) }}"
-  run_once: true
+- ansible.builtin.import_tasks: groups.yml
 
 - name: Find the architecture and the package manager
   ansible.builtin.setup:

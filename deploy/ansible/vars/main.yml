@@ -1,4 +1,4 @@
-# What both playbooks derive from the inventory.
+# What the playbooks derive from the inventory.
 
 # Secrets go to a module through a pipe, and not through a temporary file.
 ansible_pipelining: true
