@@ -1,7 +1,9 @@
 package registry
 
 import (
+	"context"
 	"crypto/tls"
+	"io"
 	"time"
 )
 
@@ -30,6 +32,24 @@ type EmbeddedPulls struct {
 	// MayPull reports whether an account may pull from a repository. It is required if there are accounts.
 	MayPull func(account, repository string) bool
 }
+
+// Missing answers the pulls for which an Embedded registry has no content. Every client that may pull from a repository
+// gets these answers. An error with a *Miss has the reason for the client.
+type Missing interface {
+	// Manifest returns the manifest of a tag or a digest.
+	Manifest(ctx context.Context, repo, reference string) (Manifest, error)
+	// Blob returns a blob, which may still be arriving. Its reads end with ctx.
+	Blob(ctx context.Context, repo, digest string) (io.ReadSeekCloser, error)
+}
+
+// Miss says in one line why a client does not get something.
+type Miss struct {
+	Reason string
+	// Temporary means that the content exists, or may exist, and can't be fetched now.
+	Temporary bool
+}
+
+func (m *Miss) Error() string { return m.Reason }
 
 // Collection is the result of one garbage collection.
 type Collection struct {

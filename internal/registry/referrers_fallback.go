@@ -247,3 +247,24 @@ func newEntry(m Manifest, p Parsed) (referrerEntry, error) {
 func describe(d *Descriptor) wireDescriptor {
 	return wireDescriptor{MediaType: d.MediaType, Digest: d.Digest, Size: d.Size, ArtifactType: d.ArtifactType}
 }
+
+// ReferrersIndex returns the index under the fallback tag of a subject. It lists those of some manifests that refer to the
+// subject. Without any, the error is ErrNotFound.
+func ReferrersIndex(subject string, manifests []Manifest) (Manifest, error) {
+	index := referrerIndex{fields: map[string]json.RawMessage{}}
+	for _, m := range manifests {
+		parsed, err := ParseManifest(m)
+		if err != nil || parsed.Subject.GetDigest() != subject {
+			continue
+		}
+		entry, err := newEntry(m, parsed)
+		if err != nil {
+			return Manifest{}, err
+		}
+		index.entries = append(index.entries, entry)
+	}
+	if len(index.entries) == 0 {
+		return Manifest{}, ErrNotFound
+	}
+	return index.manifest()
+}

@@ -46,7 +46,8 @@ func (s Settings) Documents() (docs []Document) {
 			groupconfig.Spec `yaml:",inline"`
 			Pull             map[string]any `yaml:"pull,flow,omitempty"`
 			Fallback         *bool          `yaml:"fallback,omitempty"`
-		}{g.GetGroups(), g.GetDisplayName(), groupconfig.SpecOf(g.GetValues()), pull, g.Fallback}))
+			OnDemand         *bool          `yaml:"onDemand,omitempty"`
+		}{g.GetGroups(), g.GetDisplayName(), groupconfig.SpecOf(g.GetValues()), pull, g.Fallback, g.OnDemand}))
 	}
 	if a := s.Access; len(a.GetBindings())+len(a.GetGrants()) > 0 {
 		docs = append(docs, documentOf(KindAccess, "access", accessSpec(a)))

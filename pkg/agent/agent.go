@@ -36,6 +36,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deltas"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/ondemand"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/seed"
@@ -173,6 +174,7 @@ type Agent struct {
 	countCollection  func(*telemetry.Events, registry.Collection, error)
 	purger           *purge.Purger
 	leftovers        *leftovers.Tracker
+	onDemand         *ondemand.Site
 	clusters         *clusters.Reports
 	pins             *pins.Pinner
 	projects         *projects.Watcher

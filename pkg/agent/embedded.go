@@ -137,6 +137,7 @@ func (e *hostedRegistry) connect(c *registry.EmbeddedConfig) {
 		}
 		return e.disk().Check(bytes)
 	}
+	c.Missing = missingContent{e.agent}
 	c.WhyMissing = func(name, tag string) string {
 		if a := e.agent(); a != nil {
 			return a.overview.WhyMissing(a.Names, name, tag)

@@ -15,6 +15,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deltas"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/ondemand"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
@@ -95,6 +96,11 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 		return err
 	}
 	server := &source.Server{Sites: a.sites, Desired: a.desired}
+	a.onDemand = ondemand.New(ondemand.Deps{
+		Config: a.Config, Env: a.env, Node: a.member, Desired: a.desired, Names: a.Names, Content: server, Disk: a.space,
+		Report: a.report, Logger: a.Logger,
+	})
+	a.sites.OnDemand, a.space.EndPulls = a.onDemand, a.onDemand.GiveWay
 	a.deltas, err = deltas.New(deltas.Deps{
 		Config: a.Config, Content: server, Metrics: a.Metrics, Logger: a.Logger,
 		DiskFull: func() bool { return a.space.DataRoom() < 0 },

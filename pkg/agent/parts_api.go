@@ -50,7 +50,7 @@ func (a *Agent) buildAdmin() (err error) {
 	a.expiry = &expiry.Collector{
 		Config: a.Config, Node: a.member, Refs: a.refs, Registry: a.registry, Store: a.Store, Names: a.Names,
 		Comparing: a.sweeper.Comparing, Router: a.router, Events: a.Events, Logger: a.Logger,
-		Desired: a.desired, Queue: a.queue, ForgetClusters: a.clusters.ForgetSilent,
+		Desired: a.desired, Queue: a.queue, ForgetClusters: a.clusters.ForgetSilent, OnDemand: a.onDemand.Noted,
 	}
 	a.pins = &pins.Pinner{
 		Config: a.Config, Env: a.env, Node: a.member, Registry: a.registry, Store: a.Store, Desired: a.desired,

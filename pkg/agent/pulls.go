@@ -2,13 +2,19 @@ package agent
 
 import (
 	"context"
+	"errors"
+	"io"
 	"path/filepath"
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/pulls"
+	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
 // updatePulls gives the embedded registry the rules for pulls that this agent knows.
@@ -47,12 +53,36 @@ func (a *Agent) keepPulls(ctx context.Context) {
 	}
 }
 
-// pullState returns what this site reports about the rules for pulls. It is empty unless the registry is the
-// embedded one or a Harbor.
+// pullState returns what this site reports about pulls.
 func (a *Agent) pullState() *treev1.PullState {
-	if a.embedded.pulls == nil {
-		return a.harborGuard.State()
+	state := a.harborGuard.State()
+	if a.embedded.pulls != nil {
+		a.updatePulls()
+		state = a.embedded.pulls.State()
 	}
-	a.updatePulls()
-	return a.embedded.pulls.State()
+	state = proto.CloneOf(state)
+	state.OnDemand, state.Misses = new(a.onDemand.On()), a.onDemand.Misses()
+	return state
+}
+
+// missingContent implements registry.Missing with the agent that runs now.
+type missingContent struct{ agent func() *Agent }
+
+func (c missingContent) Manifest(ctx context.Context, name, reference string) (registry.Manifest, error) {
+	a := c.agent()
+	if a == nil {
+		return registry.Manifest{}, errNoAgent
+	}
+	m, err := a.onDemand.Manifest(ctx, name, reference)
+	if errors.Is(err, registry.ErrNotFound) && catalog.ValidDigest(reference) {
+		return m, &registry.Miss{Reason: a.overview.WhyMissing(a.Names, name, reference)}
+	}
+	return m, err
+}
+
+func (c missingContent) Blob(ctx context.Context, name, digest string) (io.ReadSeekCloser, error) {
+	if a := c.agent(); a != nil {
+		return a.onDemand.Blob(ctx, name, digest)
+	}
+	return nil, errNoAgent
 }

@@ -178,6 +178,8 @@ type state struct {
 	recovery *catalogv1.Recovery // nil: this group stores nothing about a restore; replaced, never modified
 
 	groupLevel uint32 // see Snapshot.Level
+
+	resyncedAt uint64 // see ResyncedAt; it is not saved
 }
 
 type sumAt struct {

@@ -132,6 +132,7 @@ func (m *Machine) importResync(im *catalogv1.Import) []Ref {
 	refs = append(refs, gone...)
 	m.resync, m.resyncSeen, m.progress, m.served = "", newSeen(), nil, nil
 	m.partial, m.wasComplete, m.difference = proto.CloneOf(im.Partial), false, false
+	m.resyncedAt = im.Position.Revision
 	if m.replacing {
 		m.accepted, m.replacing, m.pruned, m.prunedEarly = "", false, 0, 0
 	}

@@ -18,6 +18,10 @@ import (
 // Partial returns what a partial catalog was received for; nil if the catalog has all records in its scope.
 func (s *Snapshot) Partial() *catalogv1.Partial { return s.partial }
 
+// ResyncedAt returns the revision at which the last resync ended. A partial catalog has not seen all changes before it. It
+// is 0 if that was before the catalog was last read from a snapshot.
+func (s *Snapshot) ResyncedAt() uint64 { return s.resyncedAt }
+
 // WantedPartial returns the partial catalog that is enough for this group with a subscription; nil if it needs all
 // records.
 func (s *Snapshot) WantedPartial(group string, sub *catalogv1.Subscription) *catalogv1.Partial {

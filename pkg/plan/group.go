@@ -35,7 +35,7 @@ func ParseGroup(name string, data []byte) (*catalogv1.GroupConfig, error) {
 }
 
 func readGroup(c *catalogv1.GroupConfig, spec value) {
-	o, ok := spec.object("groups", "displayName", "labels", "subscribe", "drift", "pull", "fallback")
+	o, ok := spec.object("groups", "displayName", "labels", "subscribe", "drift", "pull", "fallback", "onDemand")
 	if !ok {
 		return
 	}
@@ -50,6 +50,9 @@ func readGroup(c *catalogv1.GroupConfig, spec value) {
 	}
 	if v, found := o.get("pull"); found {
 		c.Pull = readPull(v)
+	}
+	if v, found := o.get("onDemand"); found {
+		c.OnDemand = new(v.boolean())
 	}
 	if v, found := o.get("fallback"); found {
 		c.Fallback = new(v.boolean())

@@ -52,6 +52,8 @@ type EmbeddedConfig struct {
 	// WhyMissing, if set, returns why the registry lacks a tag, in one line, or "". Every client that may pull from
 	// the repository gets that text in its error. It must not block.
 	WhyMissing func(repo, tag string) string
+	// Missing, if set, is asked before WhyMissing, and may serve what the registry lacks. Only the agent can implement it.
+	Missing registry.Missing
 	// Forget, if set, is called before content of a repository is removed. If it fails, the collection ends.
 	Forget func(repo string, digests ...string) error
 	// Collected, if set, is called with the result of each collection.
@@ -103,7 +105,8 @@ func NewEmbedded(cfg EmbeddedConfig) (*Embedded, error) {
 		HookURL: cfg.HookURL, Notify: cfg.Notify, HookSecret: cfg.HookSecret,
 		Collect: cfg.Collect, Grace: cfg.Grace, Keep: cfg.Keep, Forget: cfg.Forget,
 		KeepPrevious: cfg.KeepPrevious, Private: cfg.Private, WhyMissing: cfg.WhyMissing, Admit: cfg.Admit,
-		TLS: cfg.TLS, Logger: cfg.Logger, Env: cfg.Env.OrReal(),
+		Missing: cfg.Missing,
+		TLS:     cfg.TLS, Logger: cfg.Logger, Env: cfg.Env.OrReal(),
 		LeftOut: func(index []byte) map[string]bool { return registry.LeftOut(cfg.Platforms, index) },
 	}
 	if cfg.Auth != nil {

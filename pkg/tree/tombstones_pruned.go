@@ -74,14 +74,18 @@ func (s *service) GetTombstones(ctx context.Context, req *treev1.GetTombstonesRe
 	return resp, nil
 }
 
-func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRequest) (*treev1.GetTombstonesResponse, error) {
-	if len(req.GetRefs()) > maxAsked || !message.ValidText(req.GetGroup(), req.GetSite(), req.GetEpoch()) {
-		return nil, message.Errorf("a request for %d tombstones", len(req.GetRefs()))
-	}
+// memberRequest is a request that any member of a group below may send.
+type memberRequest interface {
+	GetGroup() string
+	GetSite() string
+	GetEpoch() string
+}
+
+// demandOfCaller returns the repositories about which the sender of a request may ask.
+func (n *Node) demandOfCaller(ctx context.Context, snap *catalog.Snapshot, req memberRequest) (*catalogv1.Scope, error) {
 	if err := n.cfg.AuthorizePeer(ctx, req.GetGroup(), req.GetSite()); err != nil {
 		return nil, refused("%v", err)
 	}
-	snap := n.Catalog()
 	group, known := snap.Group(req.GetGroup())
 	switch {
 	case !known || !grouppath.Below(req.GetGroup(), n.cfg.Group):
@@ -89,9 +93,20 @@ func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRe
 	case req.GetEpoch() != snap.Position().GetEpoch():
 		return nil, refused("%s does not have epoch %.40q", n.cfg.Site, req.GetEpoch())
 	}
+	return snap.Cut(req.GetGroup(), group.GetDemand()), nil
+}
+
+func (n *Node) answerTombstones(ctx context.Context, req *treev1.GetTombstonesRequest) (*treev1.GetTombstonesResponse, error) {
+	if len(req.GetRefs()) > maxAsked || !message.ValidText(req.GetGroup(), req.GetSite(), req.GetEpoch()) {
+		return nil, message.Errorf("a request for %d tombstones", len(req.GetRefs()))
+	}
+	snap := n.Catalog()
+	demand, err := n.demandOfCaller(ctx, snap, req)
+	if err != nil {
+		return nil, err
+	}
 	var refs []catalog.Ref
 	var texts []string
-	demand := snap.Cut(req.GetGroup(), group.GetDemand())
 	for _, text := range req.GetRefs() {
 		ref, err := catalog.ParseRef(text)
 		if err != nil {

@@ -50,7 +50,7 @@ func (g Group) facts() problem.Group {
 		Path: g.Group, Parent: g.Parent, Answers: g.Answers, State: states.Site(g.State), LagSeconds: g.LagSeconds,
 		Reason: g.Sentences.Reason.Message(g.Reason), LastContact: g.LastContact, DetachedSince: g.DetachedSince,
 		OpenProjects: g.OpenProjects, NoFallback: g.NoFallback,
-		IgnoredLogins: g.IgnoredLogins, UnlistedProjects: g.UnlistedProjects,
+		IgnoredLogins: g.IgnoredLogins, UnlistedProjects: g.UnlistedProjects, MissedImages: g.MissedImages, OnDemand: g.OnDemand,
 	}
 	for _, m := range g.Members {
 		f.Sites = append(f.Sites, m.facts())

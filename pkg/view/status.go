@@ -202,7 +202,7 @@ func (d Status) item(alike []Problem) statusItem {
 // shownWithFix are the causes whose fix the status includes.
 var shownWithFix = []string{
 	cause.VisibilityDiffers, cause.TagsLost, cause.RootKeyOnline,
-	cause.RobotDiffers, cause.RobotNotVerified, cause.TooManyPublicProjects,
+	cause.RobotDiffers, cause.RobotNotVerified, cause.TooManyPublicProjects, cause.PullsMiss,
 	cause.DataLost, cause.FoundEmpty, cause.RestoreUnfinished, cause.Replaced, cause.PolicyLost, cause.NewerThanBackup,
 }
 

@@ -61,6 +61,10 @@ type Group struct {
 	// MixedProjects and LostTags are differences between the registries of headquarters.
 	MixedProjects []mixedProject `json:"mixedProjects,omitempty"`
 	LostTags      []lostTags     `json:"lostTags,omitempty"`
+	// MissedImages are published, and clients have repeatedly failed to pull them from the group.
+	MissedImages []string `json:"missedImages,omitempty"`
+	// OnDemand means that the group fetches what it does not keep when a client pulls it.
+	OnDemand bool `json:"onDemand,omitempty"`
 	// Robots are the differences between the group's Harbors and the pull accounts.
 	Robots []robot `json:"robots,omitempty"`
 	// IgnoredLogins are the Group documents whose pull.login an earlier list hides from the group.
@@ -196,6 +200,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 			Answers: g.GetAnswers(), DisplayName: g.GetDisplayName(), Sentences: groupSentences(g),
 			OpenProjects: g.GetOpenProjects(), MixedProjects: mixedProjectsOf(g), LostTags: lostTagsOf(g),
 			Robots: robotsOf(g), IgnoredLogins: g.GetIgnoredLogins(), UnlistedProjects: g.GetUnlistedProjects(),
+			MissedImages: g.GetMissedImages(), OnDemand: g.GetOnDemand(),
 			NoFallback: g.GetNoFallback(),
 		}
 		if doc.Labels == nil {

@@ -24,6 +24,7 @@ const (
 	SettingsFaulty             = "settings-faulty"
 	SigningKeyExpires          = "signing-key-expires"
 	TagsLost                   = "tags-lost"
+	PullsMiss                  = "pulls-miss"
 	RobotDiffers               = "robot-differs"
 	RobotNotVerified           = "robot-not-verified"
 	LoginIgnored               = "login-ignored"

@@ -113,3 +113,8 @@ func MediaType(h http.Header) string {
 	}
 	return t
 }
+
+// IsDigestTag reports whether a tag is named after a digest. Clients try such tags to find signatures and referrers.
+func IsDigestTag(tag string) bool {
+	return strings.HasPrefix(tag, "sha256-") || strings.HasPrefix(tag, "sha512-")
+}

@@ -58,6 +58,9 @@ type Group struct {
 	MixedProjects []MixedProject
 	LostTags      []LostTags
 
+	MissedImages []string // published, but clients repeatedly fail to pull them here
+	OnDemand     bool
+
 	Robots           []Robot  // those of each site, the worst first
 	IgnoredLogins    []string // the documents whose pull.login an earlier one hides
 	UnlistedProjects []string // public, but beyond the limit of such projects

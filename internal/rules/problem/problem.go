@@ -79,6 +79,7 @@ func List(f Facts) []Problem {
 		l.addMixedProjects(g)
 		l.addLostTags(g)
 		l.addRobots(g)
+		l.addMisses(g)
 		l.addUnlistedProjects(g)
 		l.addSafekeeping(f, g)
 	}

@@ -52,7 +52,7 @@ var agentLayers = []string{
 	"site/refs site/clusters site/datadir site/timesync telemetry",
 	"site/boot site/local site/space link/budgets api/issuer api/reporters",
 	"status site/sharing site/projects site/pulls replicate/history replicate/source",
-	"retention/holds retention/leftovers",
+	"retention/holds retention/leftovers replicate/ondemand",
 	"replicate/deliver replicate/publish replicate/audit replicate/deltas retention/purge retention/expiry rollout link/traffic",
 	"replicate/keeper replicate/sweep status/overview",
 	"status/report status/diagnose status/episodes replicate/seed",

@@ -179,6 +179,9 @@ var samples = map[string]sample{
 	"too-many-public-projects": {"too many public", "公开项目过多", "make unused projects private", func(f *Facts, _ *adminv1.TreeMember) {
 		f.Tree.Groups[0].UnlistedProjects = []string{"shop"}
 	}},
+	"pulls-miss": {"keep failing to pull", "反复拉取", "onDemand", func(f *Facts, _ *adminv1.TreeMember) {
+		f.Tree.Groups[0].MissedImages = []string{"shop/web:1"}
+	}},
 	"visibility-differs": {"private at hq-a", "在 hq-a 是私有的", "make shop private at hq-b", func(f *Facts, _ *adminv1.TreeMember) {
 		f.Tree.Groups[0].MixedProjects = []*adminv1.MixedProject{
 			{Project: "shop", PrivateAt: []string{"hq-a"}, PublicAt: []string{"hq-b"}},

@@ -32,6 +32,7 @@ const zh = {
   "rollout-canary": "上线单等待至少一个分组完成验证",
   "rollout-paused": "上线单已暂停",
   "login-ignored": "部分登录要求未生效",
+  "pulls-miss": "客户端反复拉取该组没有的镜像",
   "robot-differs": "Harbor 机器人账户与拉取账号不一致",
   "robot-not-verified": "Harbor 机器人账户未经核对",
   "too-many-public-projects": "公开项目过多，其中一部分需要登录",
@@ -50,7 +51,7 @@ const silences = ["unreachable", "not-heard-of"];
 // The sentences of these causes name more than the table does.
 const detailed = [
   "login-ignored", "robot-differs", "robot-not-verified", "rollback-still-runs", "tags-lost", "too-many-public-projects",
-  "visibility-differs",
+  "pulls-miss", "visibility-differs",
 ];
 
 /**

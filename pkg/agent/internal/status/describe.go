@@ -67,6 +67,9 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 			"so subscribe.keep may still leave this tag out"))
 	case NotSubscribed, NotKept, Listed, Unread:
 	}
+	if v.OnDemand {
+		SetReason(s, causes.Summary(causes.OnDemand()))
+	}
 	if t := v.LeftoverProblem(); t != nil {
 		SetProblem(s, t)
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/fanout-io/fanout/internal/distribution"
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/transport/halfopen"
 )
 
@@ -45,6 +46,7 @@ type Config struct {
 	Private        string
 	Group          string
 	WhyMissing     func(repo, tag string) string
+	Missing        registry.Missing
 	Admit          func(ctx context.Context, bytes int64, own bool) error
 	// LeftOut returns the digests in an index that a repository need not have. It may be nil.
 	LeftOut func(index []byte) map[string]bool
@@ -190,7 +192,7 @@ func (e *Registry) Run(ctx context.Context) error {
 		defer close(hooksDone)
 		hooks.run(hookCtx)
 	}()
-	handler := private(e.cfg.Private).guard(e.admit(e.explain(e.heal(e.garbage.guard(hooks.watch(app))))))
+	handler := private(e.cfg.Private).guard(e.admit(e.answerMisses(e.heal(e.garbage.guard(hooks.watch(app))))))
 	handler = e.gate.wrap(e.serveProbe(keepClientPort(handler)))
 	if wrap := e.cfg.Env.OrReal().WrapRegistry; wrap != nil {
 		handler = wrap(handler)

@@ -1,33 +1,113 @@
 package embedded
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"strings"
+	"time"
 
 	"github.com/distribution/distribution/v3/registry/api/errcode"
 
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/registry/oci"
 )
 
-// explain wraps a handler. If a client outside this process pulls a missing tag, it adds the reason to the error.
-func (e *Registry) explain(next http.Handler) http.Handler {
+// stalledClient is how long a client may leave a blob unread. Meanwhile the agent can't free its space.
+const stalledClient = time.Minute
+
+// answerMisses wraps a handler. If a client outside this process pulls something that the registry lacks, it gets that from
+// Config.Missing, or else the reason.
+func (e *Registry) answerMisses(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		repo := repositoryOf(r)
-		tag, ok := strings.CutPrefix(r.URL.Path, "/v2/"+repo+"/manifests/")
-		probe := strings.HasPrefix(tag, "sha256-") || strings.HasPrefix(tag, "sha512-") // for signatures or referrers
-		if e.cfg.WhyMissing == nil || isOwn(r.Context()) || isPush(r) || !ok || !oci.ValidTag(tag) || probe {
+		kind, reference, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v2/"+repo+"/"), "/")
+		var answer func(w http.ResponseWriter, r *http.Request, repo, reference string) bool
+		switch {
+		case repo == "", isOwn(r.Context()), isPush(r):
+		case kind == "manifests" && (oci.ValidTag(reference) || digests.Valid(reference)):
+			answer = e.answerManifest
+		case kind == "blobs" && digests.Valid(reference) && r.Method == http.MethodGet:
+			answer = e.answerBlob // a client that pushes asks with HEAD, and must upload what the registry itself lacks
+		}
+		if answer == nil {
 			next.ServeHTTP(w, r)
 			return
 		}
-		missing := &onMissing{ResponseWriter: w, why: func() string { return e.cfg.WhyMissing(repo, tag) }}
-		next.ServeHTTP(missing, r)
-		if missing.reason == "" || resolvesAtMirror(r) && writeStatusLine(w, missing.reason) {
-			return
+		held := &holdNotFound{ResponseWriter: w}
+		next.ServeHTTP(held, r)
+		if held.notFound && !answer(w, r, repo, reference) {
+			w.WriteHeader(http.StatusNotFound)
+			_, _ = w.Write(held.body)
 		}
-		code := errcode.ErrorCodeManifestUnknown // scripts search for its usual message
-		_ = errcode.ServeJSON(w, code.WithMessage(code.Message()+": "+missing.reason).WithDetail("unknown tag="+tag))
 	})
+}
+
+// answerManifest reports whether it has sent a manifest, or the reason for its absence.
+func (e *Registry) answerManifest(w http.ResponseWriter, r *http.Request, repo, reference string) bool {
+	miss := &registry.Miss{}
+	if e.cfg.Missing != nil {
+		m, err := e.cfg.Missing.Manifest(r.Context(), repo, reference)
+		if err == nil {
+			serveContent(w, r, m.MediaType, m.Digest, bytes.NewReader(m.Content))
+			return true
+		}
+		errors.As(err, &miss)
+	}
+	isImageTag := oci.ValidTag(reference) && !oci.IsDigestTag(reference)
+	if miss.Reason == "" && isImageTag && e.cfg.WhyMissing != nil {
+		miss = &registry.Miss{Reason: e.cfg.WhyMissing(repo, reference)}
+	}
+	if miss.Reason == "" {
+		return false
+	}
+	if resolvesAtMirror(r) && writeStatusLine(w, miss.Reason) {
+		return true
+	}
+	detail := "unknown tag=" + reference
+	if !oci.ValidTag(reference) {
+		detail = "unknown manifest name=" + repo + " revision=" + reference
+	}
+	serveMiss(w, errcode.ErrorCodeManifestUnknown, miss, detail)
+	return true
+}
+
+// answerBlob is like answerManifest.
+func (e *Registry) answerBlob(w http.ResponseWriter, r *http.Request, repo, digest string) bool {
+	if e.cfg.Missing == nil {
+		return false
+	}
+	blob, err := e.cfg.Missing.Blob(r.Context(), repo, digest)
+	if miss, explained := errors.AsType[*registry.Miss](err); explained {
+		serveMiss(w, errcode.ErrorCodeBlobUnknown, miss, digest)
+		return true
+	}
+	if err != nil {
+		return false
+	}
+	defer blob.Close()
+	if strings.Contains(r.Header.Get("Range"), ",") { // net/http would read these ranges after the blob is closed
+		r.Header.Del("Range")
+	}
+	serveContent(streaming{w}, r, "application/octet-stream", digest, blob)
+	return true
+}
+
+func serveContent(w http.ResponseWriter, r *http.Request, mediaType, digest string, content io.ReadSeeker) {
+	w.Header().Set("Content-Type", mediaType)
+	w.Header().Set("Docker-Content-Digest", digest)
+	http.ServeContent(w, r, "", time.Time{}, content)
+}
+
+// serveMiss sends an error. Its message begins with the usual one, for which scripts search.
+func serveMiss(w http.ResponseWriter, code errcode.ErrorCode, miss *registry.Miss, detail string) {
+	if miss.Temporary {
+		code = errcode.ErrorCodeUnavailable
+	}
+	_ = errcode.ServeJSON(w, code.WithMessage(code.Message()+": "+miss.Reason).WithDetail(detail))
 }
 
 // resolvesAtMirror reports whether containerd resolves a tag of another registry here, with no proxy in between.
@@ -52,25 +132,43 @@ func writeStatusLine(w http.ResponseWriter, reason string) bool {
 	return true
 }
 
-// onMissing discards a 404 response if the reason for it is known.
-type onMissing struct {
+// holdNotFound holds back a response with the status 404.
+type holdNotFound struct {
 	http.ResponseWriter
-	why    func() string
-	reason string
+	notFound bool
+	body     []byte
 }
 
-func (w *onMissing) WriteHeader(status int) {
-	if status == http.StatusNotFound {
-		w.reason = w.why()
-	}
-	if w.reason == "" {
+func (w *holdNotFound) WriteHeader(status int) {
+	w.notFound = status == http.StatusNotFound
+	if !w.notFound {
 		w.ResponseWriter.WriteHeader(status)
 	}
 }
 
-func (w *onMissing) Write(p []byte) (int, error) {
-	if w.reason != "" {
+func (w *holdNotFound) Write(p []byte) (int, error) {
+	if w.notFound {
+		w.body = append(w.body, p...)
 		return len(p), nil
 	}
 	return w.ResponseWriter.Write(p)
+}
+
+// Unwrap is for http.ResponseController.
+func (w *holdNotFound) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// streaming sends the headers at once, since clients wait for those only briefly. It gives up on a client that stalls.
+type streaming struct{ http.ResponseWriter }
+
+func (w streaming) WriteHeader(status int) {
+	w.ResponseWriter.WriteHeader(status)
+	_ = http.NewResponseController(w.ResponseWriter).Flush()
+}
+
+func (w streaming) Write(p []byte) (int, error) {
+	connection := http.NewResponseController(w.ResponseWriter)
+	_ = connection.SetWriteDeadline(time.Now().Add(stalledClient))
+	n, err := w.ResponseWriter.Write(p)
+	_ = connection.SetWriteDeadline(time.Time{})
+	return n, err
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"net/http"
 	"path"
-	"time"
 
 	"github.com/fanout-io/fanout/internal/probe"
 )
@@ -17,9 +16,7 @@ func (e *Registry) serveProbe(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		w.Header().Set("Content-Type", part.MediaType)
-		w.Header().Set("Docker-Content-Digest", part.Digest)
-		http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(part.Content))
+		serveContent(w, r, part.MediaType, part.Digest, bytes.NewReader(part.Content))
 	})
 }
 

@@ -428,6 +428,9 @@ func dropInvalidLists(h *treev1.SiteHealth) {
 	if robots := h.GetPull().GetRobots(); len(robots) > maxNames || slices.ContainsFunc(robots, isInvalidRobot) {
 		h.Pull.Robots, h.Pull.RobotsChecksum = nil, 0
 	}
+	if misses := h.GetPull().GetMisses(); len(misses) > maxNames || !message.ValidText(misses...) {
+		h.Pull.Misses = nil
+	}
 	if len(h.GetPlatforms()) > maxNames || !message.ValidText(h.GetPlatforms()...) {
 		h.Platforms = nil
 	}

@@ -1295,8 +1295,12 @@ type TreeGroup struct {
 	IgnoredLogins []string `protobuf:"bytes,270,rep,name=ignored_logins,json=ignoredLogins,proto3" json:"ignored_logins,omitempty"`
 	// unlisted_projects are public, but need a login, because the list of public projects is full. Only headquarters has them.
 	UnlistedProjects []string `protobuf:"bytes,271,rep,name=unlisted_projects,json=unlistedProjects,proto3" json:"unlisted_projects,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// missed_images are in the catalog, and clients have repeatedly failed to pull them from the group.
+	MissedImages []string `protobuf:"bytes,272,rep,name=missed_images,json=missedImages,proto3" json:"missed_images,omitempty"`
+	// on_demand means that a site of the group fetches images on demand.
+	OnDemand      bool `protobuf:"varint,273,opt,name=on_demand,json=onDemand,proto3" json:"on_demand,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TreeGroup) Reset() {
@@ -1530,6 +1534,20 @@ func (x *TreeGroup) GetUnlistedProjects() []string {
 		return x.UnlistedProjects
 	}
 	return nil
+}
+
+func (x *TreeGroup) GetMissedImages() []string {
+	if x != nil {
+		return x.MissedImages
+	}
+	return nil
+}
+
+func (x *TreeGroup) GetOnDemand() bool {
+	if x != nil {
+		return x.OnDemand
+	}
+	return false
 }
 
 // MixedProject is a project that is private in one Harbor of headquarters, and public in another.
@@ -14676,7 +14694,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\vunpublished\x18\x14 \x03(\v2\x1a.fanout.tree.v1.PendingRefR\vunpublished\x12+\n" +
 	"\x11unpublished_total\x18\x15 \x01(\x04R\x10unpublishedTotal\x126\n" +
 	"\x06unread\x18\x16 \x03(\v2\x1e.fanout.tree.v1.UnreadRegistryR\x06unread\x12F\n" +
-	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\xf3\b\n" +
+	"\x11access_open_since\x18\x17 \x01(\v2\x1a.google.protobuf.TimestampR\x0faccessOpenSince\"\xb7\t\n" +
 	"\tTreeGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x12\n" +
@@ -14712,7 +14730,9 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"own_reason\x18\xc3\x01 \x01(\tH\x00R\townReason\x88\x01\x01\x12&\n" +
 	"\x0eignored_logins\x18\x8e\x02 \x03(\tR\rignoredLogins\x12,\n" +
-	"\x11unlisted_projects\x18\x8f\x02 \x03(\tR\x10unlistedProjects\x1a9\n" +
+	"\x11unlisted_projects\x18\x8f\x02 \x03(\tR\x10unlistedProjects\x12$\n" +
+	"\rmissed_images\x18\x90\x02 \x03(\tR\fmissedImages\x12\x1c\n" +
+	"\ton_demand\x18\x91\x02 \x01(\bR\bonDemand\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\r\n" +

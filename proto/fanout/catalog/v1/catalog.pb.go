@@ -1778,7 +1778,10 @@ type GroupConfig struct {
 	Pull *PullRules `protobuf:"bytes,5,opt,name=pull,proto3" json:"pull,omitempty"`
 	// fallback lets the groups use the group above their parent while no parent answers. The state machine doesn't use
 	// it, and an older agent passes it on.
-	Fallback      *bool `protobuf:"varint,220,opt,name=fallback,proto3,oneof" json:"fallback,omitempty"`
+	Fallback *bool `protobuf:"varint,220,opt,name=fallback,proto3,oneof" json:"fallback,omitempty"`
+	// on_demand lets embedded registries fetch what subscribe.keep and subscribe.tags leave out when a client pulls it.
+	// Otherwise it is like fallback.
+	OnDemand      *bool `protobuf:"varint,221,opt,name=on_demand,json=onDemand,proto3,oneof" json:"on_demand,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1851,6 +1854,13 @@ func (x *GroupConfig) GetPull() *PullRules {
 func (x *GroupConfig) GetFallback() bool {
 	if x != nil && x.Fallback != nil {
 		return *x.Fallback
+	}
+	return false
+}
+
+func (x *GroupConfig) GetOnDemand() bool {
+	if x != nil && x.OnDemand != nil {
+		return *x.OnDemand
 	}
 	return false
 }
@@ -10337,15 +10347,18 @@ const file_fanout_catalog_v1_catalog_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"o\n" +
 	"\fGroupConfigs\x128\n" +
 	"\aconfigs\x18\x01 \x03(\v2\x1e.fanout.catalog.v1.GroupConfigR\aconfigs\x12%\n" +
-	"\x0eallow_removals\x18\x02 \x01(\bR\rallowRemovals\"\xf5\x01\n" +
+	"\x0eallow_removals\x18\x02 \x01(\bR\rallowRemovals\"\xa6\x02\n" +
 	"\vGroupConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\tR\x06groups\x126\n" +
 	"\x06values\x18\x03 \x01(\v2\x1e.fanout.catalog.v1.GroupValuesR\x06values\x12!\n" +
 	"\fdisplay_name\x18\x04 \x01(\tR\vdisplayName\x120\n" +
 	"\x04pull\x18\x05 \x01(\v2\x1c.fanout.catalog.v1.PullRulesR\x04pull\x12 \n" +
-	"\bfallback\x18\xdc\x01 \x01(\bH\x00R\bfallback\x88\x01\x01B\v\n" +
-	"\t_fallback\"X\n" +
+	"\bfallback\x18\xdc\x01 \x01(\bH\x00R\bfallback\x88\x01\x01\x12!\n" +
+	"\ton_demand\x18\xdd\x01 \x01(\bH\x01R\bonDemand\x88\x01\x01B\v\n" +
+	"\t_fallbackB\f\n" +
+	"\n" +
+	"_on_demand\"X\n" +
 	"\tPullRules\x12\x18\n" +
 	"\aprivate\x18\x01 \x01(\tR\aprivate\x121\n" +
 	"\x05login\x18\x02 \x01(\v2\x1b.fanout.catalog.v1.PatternsR\x05login\"\xa2\x03\n" +

@@ -129,6 +129,143 @@ func (*ReportDownResponse) Descriptor() ([]byte, []int) {
 	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{1}
 }
 
+// FindRecordsRequest names a tag or a digest in a repository.
+type FindRecordsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group is that of the caller.
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// site is the caller.
+	Site string `protobuf:"bytes,2,opt,name=site,proto3" json:"site,omitempty"`
+	// epoch is that of the caller's catalog.
+	Epoch string `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// revision is that of the caller's catalog. A parent that is behind it does not answer.
+	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// repository has its name at headquarters.
+	Repository string `protobuf:"bytes,5,opt,name=repository,proto3" json:"repository,omitempty"`
+	// reference is a tag, or the digest of a manifest or a blob.
+	Reference     string `protobuf:"bytes,6,opt,name=reference,proto3" json:"reference,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindRecordsRequest) Reset() {
+	*x = FindRecordsRequest{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindRecordsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindRecordsRequest) ProtoMessage() {}
+
+func (x *FindRecordsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindRecordsRequest.ProtoReflect.Descriptor instead.
+func (*FindRecordsRequest) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *FindRecordsRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *FindRecordsRequest) GetSite() string {
+	if x != nil {
+		return x.Site
+	}
+	return ""
+}
+
+func (x *FindRecordsRequest) GetEpoch() string {
+	if x != nil {
+		return x.Epoch
+	}
+	return ""
+}
+
+func (x *FindRecordsRequest) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *FindRecordsRequest) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *FindRecordsRequest) GetReference() string {
+	if x != nil {
+		return x.Reference
+	}
+	return ""
+}
+
+// FindRecordsResponse has signed records.
+type FindRecordsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// records has the record of the tag, or a few whose images for the caller's group probably have the digest.
+	Records       []*v1.Record `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindRecordsResponse) Reset() {
+	*x = FindRecordsResponse{}
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindRecordsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindRecordsResponse) ProtoMessage() {}
+
+func (x *FindRecordsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindRecordsResponse.ProtoReflect.Descriptor instead.
+func (*FindRecordsResponse) Descriptor() ([]byte, []int) {
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FindRecordsResponse) GetRecords() []*v1.Record {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
 // GetTombstonesRequest names refs that have no record in the catalog of a group.
 type GetTombstonesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -146,7 +283,7 @@ type GetTombstonesRequest struct {
 
 func (x *GetTombstonesRequest) Reset() {
 	*x = GetTombstonesRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[2]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -158,7 +295,7 @@ func (x *GetTombstonesRequest) String() string {
 func (*GetTombstonesRequest) ProtoMessage() {}
 
 func (x *GetTombstonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[2]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -171,7 +308,7 @@ func (x *GetTombstonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTombstonesRequest.ProtoReflect.Descriptor instead.
 func (*GetTombstonesRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{2}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GetTombstonesRequest) GetGroup() string {
@@ -216,7 +353,7 @@ type GetTombstonesResponse struct {
 
 func (x *GetTombstonesResponse) Reset() {
 	*x = GetTombstonesResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[3]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -228,7 +365,7 @@ func (x *GetTombstonesResponse) String() string {
 func (*GetTombstonesResponse) ProtoMessage() {}
 
 func (x *GetTombstonesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[3]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -241,7 +378,7 @@ func (x *GetTombstonesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTombstonesResponse.ProtoReflect.Descriptor instead.
 func (*GetTombstonesResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{3}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetTombstonesResponse) GetTombstones() []*v1.Record {
@@ -273,7 +410,7 @@ type GetRecordsRequest struct {
 
 func (x *GetRecordsRequest) Reset() {
 	*x = GetRecordsRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[4]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -285,7 +422,7 @@ func (x *GetRecordsRequest) String() string {
 func (*GetRecordsRequest) ProtoMessage() {}
 
 func (x *GetRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[4]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -298,7 +435,7 @@ func (x *GetRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecordsRequest.ProtoReflect.Descriptor instead.
 func (*GetRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{4}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetRecordsRequest) GetGroup() string {
@@ -335,7 +472,7 @@ type GetRecordsResponse struct {
 
 func (x *GetRecordsResponse) Reset() {
 	*x = GetRecordsResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[5]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -347,7 +484,7 @@ func (x *GetRecordsResponse) String() string {
 func (*GetRecordsResponse) ProtoMessage() {}
 
 func (x *GetRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[5]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -360,7 +497,7 @@ func (x *GetRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecordsResponse.ProtoReflect.Descriptor instead.
 func (*GetRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{5}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetRecordsResponse) GetRecords() []*v1.Record {
@@ -390,7 +527,7 @@ type Trust struct {
 
 func (x *Trust) Reset() {
 	*x = Trust{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[6]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -402,7 +539,7 @@ func (x *Trust) String() string {
 func (*Trust) ProtoMessage() {}
 
 func (x *Trust) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[6]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -415,7 +552,7 @@ func (x *Trust) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trust.ProtoReflect.Descriptor instead.
 func (*Trust) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{6}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Trust) GetDocument() []byte {
@@ -457,7 +594,7 @@ type RemindRequest struct {
 
 func (x *RemindRequest) Reset() {
 	*x = RemindRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[7]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -469,7 +606,7 @@ func (x *RemindRequest) String() string {
 func (*RemindRequest) ProtoMessage() {}
 
 func (x *RemindRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[7]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -482,7 +619,7 @@ func (x *RemindRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemindRequest.ProtoReflect.Descriptor instead.
 func (*RemindRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{7}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RemindRequest) GetGroup() string {
@@ -556,7 +693,7 @@ type RemindResponse struct {
 
 func (x *RemindResponse) Reset() {
 	*x = RemindResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[8]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -568,7 +705,7 @@ func (x *RemindResponse) String() string {
 func (*RemindResponse) ProtoMessage() {}
 
 func (x *RemindResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[8]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -581,7 +718,7 @@ func (x *RemindResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemindResponse.ProtoReflect.Descriptor instead.
 func (*RemindResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{8}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RemindResponse) GetChanged() bool {
@@ -616,7 +753,7 @@ type VouchRequest struct {
 
 func (x *VouchRequest) Reset() {
 	*x = VouchRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[9]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -628,7 +765,7 @@ func (x *VouchRequest) String() string {
 func (*VouchRequest) ProtoMessage() {}
 
 func (x *VouchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[9]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -641,7 +778,7 @@ func (x *VouchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VouchRequest.ProtoReflect.Descriptor instead.
 func (*VouchRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{9}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VouchRequest) GetSite() string {
@@ -662,7 +799,7 @@ type VouchResponse struct {
 
 func (x *VouchResponse) Reset() {
 	*x = VouchResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[10]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -674,7 +811,7 @@ func (x *VouchResponse) String() string {
 func (*VouchResponse) ProtoMessage() {}
 
 func (x *VouchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[10]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -687,7 +824,7 @@ func (x *VouchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VouchResponse.ProtoReflect.Descriptor instead.
 func (*VouchResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{10}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *VouchResponse) GetIndex() uint64 {
@@ -713,7 +850,7 @@ type TunnelRequest struct {
 
 func (x *TunnelRequest) Reset() {
 	*x = TunnelRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[11]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -725,7 +862,7 @@ func (x *TunnelRequest) String() string {
 func (*TunnelRequest) ProtoMessage() {}
 
 func (x *TunnelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[11]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -738,7 +875,7 @@ func (x *TunnelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelRequest.ProtoReflect.Descriptor instead.
 func (*TunnelRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{11}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TunnelRequest) GetKind() isTunnelRequest_Kind {
@@ -799,7 +936,7 @@ type TunnelHello struct {
 
 func (x *TunnelHello) Reset() {
 	*x = TunnelHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[12]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +948,7 @@ func (x *TunnelHello) String() string {
 func (*TunnelHello) ProtoMessage() {}
 
 func (x *TunnelHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[12]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +961,7 @@ func (x *TunnelHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelHello.ProtoReflect.Descriptor instead.
 func (*TunnelHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{12}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TunnelHello) GetGroup() string {
@@ -860,7 +997,7 @@ type TunnelResponse struct {
 
 func (x *TunnelResponse) Reset() {
 	*x = TunnelResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[13]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -872,7 +1009,7 @@ func (x *TunnelResponse) String() string {
 func (*TunnelResponse) ProtoMessage() {}
 
 func (x *TunnelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[13]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -885,7 +1022,7 @@ func (x *TunnelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelResponse.ProtoReflect.Descriptor instead.
 func (*TunnelResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{13}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TunnelResponse) GetData() []byte {
@@ -912,7 +1049,7 @@ type AttachRequest struct {
 
 func (x *AttachRequest) Reset() {
 	*x = AttachRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[14]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -924,7 +1061,7 @@ func (x *AttachRequest) String() string {
 func (*AttachRequest) ProtoMessage() {}
 
 func (x *AttachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[14]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -937,7 +1074,7 @@ func (x *AttachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
 func (*AttachRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{14}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AttachRequest) GetKind() isAttachRequest_Kind {
@@ -1044,7 +1181,7 @@ type Hello struct {
 
 func (x *Hello) Reset() {
 	*x = Hello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[15]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1056,7 +1193,7 @@ func (x *Hello) String() string {
 func (*Hello) ProtoMessage() {}
 
 func (x *Hello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[15]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1069,7 +1206,7 @@ func (x *Hello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hello.ProtoReflect.Descriptor instead.
 func (*Hello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{15}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Hello) GetGroup() string {
@@ -1199,7 +1336,7 @@ type Ack struct {
 
 func (x *Ack) Reset() {
 	*x = Ack{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[16]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1211,7 +1348,7 @@ func (x *Ack) String() string {
 func (*Ack) ProtoMessage() {}
 
 func (x *Ack) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[16]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1224,7 +1361,7 @@ func (x *Ack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ack.ProtoReflect.Descriptor instead.
 func (*Ack) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{16}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Ack) GetPosition() *v1.Position {
@@ -1267,7 +1404,7 @@ type AttachResponse struct {
 
 func (x *AttachResponse) Reset() {
 	*x = AttachResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[17]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1279,7 +1416,7 @@ func (x *AttachResponse) String() string {
 func (*AttachResponse) ProtoMessage() {}
 
 func (x *AttachResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[17]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1292,7 +1429,7 @@ func (x *AttachResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachResponse.ProtoReflect.Descriptor instead.
 func (*AttachResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{17}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AttachResponse) GetKind() isAttachResponse_Kind {
@@ -1399,7 +1536,7 @@ type Redirect struct {
 
 func (x *Redirect) Reset() {
 	*x = Redirect{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[18]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1411,7 +1548,7 @@ func (x *Redirect) String() string {
 func (*Redirect) ProtoMessage() {}
 
 func (x *Redirect) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[18]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1424,7 +1561,7 @@ func (x *Redirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redirect.ProtoReflect.Descriptor instead.
 func (*Redirect) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{18}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Redirect) GetFabricAddress() string {
@@ -1472,7 +1609,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[19]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1484,7 +1621,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[19]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1497,7 +1634,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{19}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Welcome) GetGroup() string {
@@ -1585,7 +1722,7 @@ type Parents struct {
 
 func (x *Parents) Reset() {
 	*x = Parents{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[20]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1597,7 +1734,7 @@ func (x *Parents) String() string {
 func (*Parents) ProtoMessage() {}
 
 func (x *Parents) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[20]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1610,7 +1747,7 @@ func (x *Parents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Parents.ProtoReflect.Descriptor instead.
 func (*Parents) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{20}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Parents) GetMembers() []*ParentMember {
@@ -1647,7 +1784,7 @@ type GroupAddresses struct {
 
 func (x *GroupAddresses) Reset() {
 	*x = GroupAddresses{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1659,7 +1796,7 @@ func (x *GroupAddresses) String() string {
 func (*GroupAddresses) ProtoMessage() {}
 
 func (x *GroupAddresses) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[21]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1672,7 +1809,7 @@ func (x *GroupAddresses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupAddresses.ProtoReflect.Descriptor instead.
 func (*GroupAddresses) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{21}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GroupAddresses) GetGroup() string {
@@ -1706,7 +1843,7 @@ type ParentMember struct {
 
 func (x *ParentMember) Reset() {
 	*x = ParentMember{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1718,7 +1855,7 @@ func (x *ParentMember) String() string {
 func (*ParentMember) ProtoMessage() {}
 
 func (x *ParentMember) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[22]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1731,7 +1868,7 @@ func (x *ParentMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParentMember.ProtoReflect.Descriptor instead.
 func (*ParentMember) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{22}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ParentMember) GetSite() string {
@@ -1798,7 +1935,7 @@ type Records struct {
 
 func (x *Records) Reset() {
 	*x = Records{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1810,7 +1947,7 @@ func (x *Records) String() string {
 func (*Records) ProtoMessage() {}
 
 func (x *Records) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[23]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1823,7 +1960,7 @@ func (x *Records) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Records.ProtoReflect.Descriptor instead.
 func (*Records) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{23}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Records) GetRecords() []*v1.Record {
@@ -1938,7 +2075,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1950,7 +2087,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[24]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1963,7 +2100,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{24}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Heartbeat) GetPosition() *v1.Position {
@@ -2056,7 +2193,7 @@ type CutOff struct {
 
 func (x *CutOff) Reset() {
 	*x = CutOff{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2068,7 +2205,7 @@ func (x *CutOff) String() string {
 func (*CutOff) ProtoMessage() {}
 
 func (x *CutOff) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[25]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2081,7 +2218,7 @@ func (x *CutOff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOff.ProtoReflect.Descriptor instead.
 func (*CutOff) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{25}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CutOff) GetGroup() string {
@@ -2115,7 +2252,7 @@ type Unpublished struct {
 
 func (x *Unpublished) Reset() {
 	*x = Unpublished{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2127,7 +2264,7 @@ func (x *Unpublished) String() string {
 func (*Unpublished) ProtoMessage() {}
 
 func (x *Unpublished) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[26]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2140,7 +2277,7 @@ func (x *Unpublished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unpublished.ProtoReflect.Descriptor instead.
 func (*Unpublished) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{26}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Unpublished) GetRefs() []*PendingRef {
@@ -2182,7 +2319,7 @@ type UnreadRegistry struct {
 
 func (x *UnreadRegistry) Reset() {
 	*x = UnreadRegistry{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2194,7 +2331,7 @@ func (x *UnreadRegistry) String() string {
 func (*UnreadRegistry) ProtoMessage() {}
 
 func (x *UnreadRegistry) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[27]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2207,7 +2344,7 @@ func (x *UnreadRegistry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnreadRegistry.ProtoReflect.Descriptor instead.
 func (*UnreadRegistry) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{27}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *UnreadRegistry) GetSite() string {
@@ -2259,7 +2396,7 @@ type HealthUpdate struct {
 
 func (x *HealthUpdate) Reset() {
 	*x = HealthUpdate{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2271,7 +2408,7 @@ func (x *HealthUpdate) String() string {
 func (*HealthUpdate) ProtoMessage() {}
 
 func (x *HealthUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[28]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2284,7 +2421,7 @@ func (x *HealthUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthUpdate.ProtoReflect.Descriptor instead.
 func (*HealthUpdate) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{28}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *HealthUpdate) GetFull() bool {
@@ -2391,7 +2528,7 @@ type GroupHealth struct {
 
 func (x *GroupHealth) Reset() {
 	*x = GroupHealth{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2403,7 +2540,7 @@ func (x *GroupHealth) String() string {
 func (*GroupHealth) ProtoMessage() {}
 
 func (x *GroupHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[29]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2416,7 +2553,7 @@ func (x *GroupHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupHealth.ProtoReflect.Descriptor instead.
 func (*GroupHealth) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{29}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GroupHealth) GetGroup() string {
@@ -2748,7 +2885,7 @@ type SiteHealth struct {
 
 func (x *SiteHealth) Reset() {
 	*x = SiteHealth{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2760,7 +2897,7 @@ func (x *SiteHealth) String() string {
 func (*SiteHealth) ProtoMessage() {}
 
 func (x *SiteHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[30]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2773,7 +2910,7 @@ func (x *SiteHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteHealth.ProtoReflect.Descriptor instead.
 func (*SiteHealth) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{30}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SiteHealth) GetSite() string {
@@ -3238,7 +3375,7 @@ type Leftovers struct {
 
 func (x *Leftovers) Reset() {
 	*x = Leftovers{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3250,7 +3387,7 @@ func (x *Leftovers) String() string {
 func (*Leftovers) ProtoMessage() {}
 
 func (x *Leftovers) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[31]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3263,7 +3400,7 @@ func (x *Leftovers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leftovers.ProtoReflect.Descriptor instead.
 func (*Leftovers) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{31}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Leftovers) GetTags() []*LeftoverTag {
@@ -3316,7 +3453,7 @@ type LeftoverTag struct {
 
 func (x *LeftoverTag) Reset() {
 	*x = LeftoverTag{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3328,7 +3465,7 @@ func (x *LeftoverTag) String() string {
 func (*LeftoverTag) ProtoMessage() {}
 
 func (x *LeftoverTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[32]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3341,7 +3478,7 @@ func (x *LeftoverTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeftoverTag.ProtoReflect.Descriptor instead.
 func (*LeftoverTag) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{32}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LeftoverTag) GetRepository() string {
@@ -3382,14 +3519,19 @@ type PullState struct {
 	// robots_checksum covers the accounts and the secrets that robots is about. It is 0 after an error, and for older agents.
 	RobotsChecksum uint32 `protobuf:"fixed32,6,opt,name=robots_checksum,json=robotsChecksum,proto3" json:"robots_checksum,omitempty"`
 	// robots are the first differences between the site's Harbor and the pull accounts, the worst first.
-	Robots        []*RobotDifference `protobuf:"bytes,7,rep,name=robots,proto3" json:"robots,omitempty"`
+	Robots []*RobotDifference `protobuf:"bytes,7,rep,name=robots,proto3" json:"robots,omitempty"`
+	// on_demand means that the site fetches what its group leaves out when a client pulls it. Older agents omit it.
+	OnDemand *bool `protobuf:"varint,8,opt,name=on_demand,json=onDemand,proto3,oneof" json:"on_demand,omitempty"`
+	// misses are images that clients have repeatedly failed to pull, as REPOSITORY:TAG or REPOSITORY@DIGEST. The site can't
+	// always tell whether they exist.
+	Misses        []string `protobuf:"bytes,9,rep,name=misses,proto3" json:"misses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PullState) Reset() {
 	*x = PullState{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3401,7 +3543,7 @@ func (x *PullState) String() string {
 func (*PullState) ProtoMessage() {}
 
 func (x *PullState) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[33]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3414,7 +3556,7 @@ func (x *PullState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullState.ProtoReflect.Descriptor instead.
 func (*PullState) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{33}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PullState) GetPrivate() bool {
@@ -3466,6 +3608,20 @@ func (x *PullState) GetRobots() []*RobotDifference {
 	return nil
 }
 
+func (x *PullState) GetOnDemand() bool {
+	if x != nil && x.OnDemand != nil {
+		return *x.OnDemand
+	}
+	return false
+}
+
+func (x *PullState) GetMisses() []string {
+	if x != nil {
+		return x.Misses
+	}
+	return nil
+}
+
 // RobotDifference says how the robot of a Harbor differs from its pull account.
 type RobotDifference struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3484,7 +3640,7 @@ type RobotDifference struct {
 
 func (x *RobotDifference) Reset() {
 	*x = RobotDifference{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3496,7 +3652,7 @@ func (x *RobotDifference) String() string {
 func (*RobotDifference) ProtoMessage() {}
 
 func (x *RobotDifference) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[34]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3509,7 +3665,7 @@ func (x *RobotDifference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RobotDifference.ProtoReflect.Descriptor instead.
 func (*RobotDifference) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{34}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RobotDifference) GetAccount() string {
@@ -3553,7 +3709,7 @@ type HarborProjects struct {
 
 func (x *HarborProjects) Reset() {
 	*x = HarborProjects{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3565,7 +3721,7 @@ func (x *HarborProjects) String() string {
 func (*HarborProjects) ProtoMessage() {}
 
 func (x *HarborProjects) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[35]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3578,7 +3734,7 @@ func (x *HarborProjects) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HarborProjects.ProtoReflect.Descriptor instead.
 func (*HarborProjects) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{35}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HarborProjects) GetPublic() []string {
@@ -3609,7 +3765,7 @@ type AuthorityKeys struct {
 
 func (x *AuthorityKeys) Reset() {
 	*x = AuthorityKeys{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3621,7 +3777,7 @@ func (x *AuthorityKeys) String() string {
 func (*AuthorityKeys) ProtoMessage() {}
 
 func (x *AuthorityKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[36]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3634,7 +3790,7 @@ func (x *AuthorityKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthorityKeys.ProtoReflect.Descriptor instead.
 func (*AuthorityKeys) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{36}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *AuthorityKeys) GetIssuers() []uint32 {
@@ -3664,7 +3820,7 @@ type MemberRemoval struct {
 
 func (x *MemberRemoval) Reset() {
 	*x = MemberRemoval{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3676,7 +3832,7 @@ func (x *MemberRemoval) String() string {
 func (*MemberRemoval) ProtoMessage() {}
 
 func (x *MemberRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[37]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3689,7 +3845,7 @@ func (x *MemberRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberRemoval.ProtoReflect.Descriptor instead.
 func (*MemberRemoval) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{37}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MemberRemoval) GetSite() string {
@@ -3719,7 +3875,7 @@ type Safekeeping struct {
 
 func (x *Safekeeping) Reset() {
 	*x = Safekeeping{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3731,7 +3887,7 @@ func (x *Safekeeping) String() string {
 func (*Safekeeping) ProtoMessage() {}
 
 func (x *Safekeeping) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[38]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3744,7 +3900,7 @@ func (x *Safekeeping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Safekeeping.ProtoReflect.Descriptor instead.
 func (*Safekeeping) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{38}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Safekeeping) GetLastBackup() *timestamppb.Timestamp {
@@ -3776,7 +3932,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3788,7 +3944,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[39]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3801,7 +3957,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{39}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Expiry) GetKind() string {
@@ -3841,7 +3997,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3853,7 +4009,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[40]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3866,7 +4022,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{40}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Deferred) GetLast() uint64 {
@@ -3905,7 +4061,7 @@ type PurgeReport struct {
 
 func (x *PurgeReport) Reset() {
 	*x = PurgeReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3917,7 +4073,7 @@ func (x *PurgeReport) String() string {
 func (*PurgeReport) ProtoMessage() {}
 
 func (x *PurgeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[41]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3930,7 +4086,7 @@ func (x *PurgeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeReport.ProtoReflect.Descriptor instead.
 func (*PurgeReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{41}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PurgeReport) GetRevision() uint64 {
@@ -3969,7 +4125,7 @@ type OpenPurge struct {
 
 func (x *OpenPurge) Reset() {
 	*x = OpenPurge{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3981,7 +4137,7 @@ func (x *OpenPurge) String() string {
 func (*OpenPurge) ProtoMessage() {}
 
 func (x *OpenPurge) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[42]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3994,7 +4150,7 @@ func (x *OpenPurge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenPurge.ProtoReflect.Descriptor instead.
 func (*OpenPurge) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{42}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *OpenPurge) GetRevision() uint64 {
@@ -4032,7 +4188,7 @@ type Shadow struct {
 
 func (x *Shadow) Reset() {
 	*x = Shadow{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4044,7 +4200,7 @@ func (x *Shadow) String() string {
 func (*Shadow) ProtoMessage() {}
 
 func (x *Shadow) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[43]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4057,7 +4213,7 @@ func (x *Shadow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shadow.ProtoReflect.Descriptor instead.
 func (*Shadow) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{43}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Shadow) GetTakenOver() []string {
@@ -4087,7 +4243,7 @@ type RegistryName struct {
 
 func (x *RegistryName) Reset() {
 	*x = RegistryName{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4099,7 +4255,7 @@ func (x *RegistryName) String() string {
 func (*RegistryName) ProtoMessage() {}
 
 func (x *RegistryName) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[44]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4112,7 +4268,7 @@ func (x *RegistryName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistryName.ProtoReflect.Descriptor instead.
 func (*RegistryName) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{44}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RegistryName) GetMatch() string {
@@ -4144,7 +4300,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4156,7 +4312,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[45]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4169,7 +4325,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{45}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Disk) GetFree() int64 {
@@ -4259,7 +4415,7 @@ type PendingRef struct {
 
 func (x *PendingRef) Reset() {
 	*x = PendingRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4271,7 +4427,7 @@ func (x *PendingRef) String() string {
 func (*PendingRef) ProtoMessage() {}
 
 func (x *PendingRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[46]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4284,7 +4440,7 @@ func (x *PendingRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRef.ProtoReflect.Descriptor instead.
 func (*PendingRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{46}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PendingRef) GetSite() string {
@@ -4469,7 +4625,7 @@ type PendingRuns struct {
 
 func (x *PendingRuns) Reset() {
 	*x = PendingRuns{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4481,7 +4637,7 @@ func (x *PendingRuns) String() string {
 func (*PendingRuns) ProtoMessage() {}
 
 func (x *PendingRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[47]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4494,7 +4650,7 @@ func (x *PendingRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRuns.ProtoReflect.Descriptor instead.
 func (*PendingRuns) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{47}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PendingRuns) GetRuns() []uint32 {
@@ -4598,7 +4754,7 @@ type Trouble struct {
 
 func (x *Trouble) Reset() {
 	*x = Trouble{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4610,7 +4766,7 @@ func (x *Trouble) String() string {
 func (*Trouble) ProtoMessage() {}
 
 func (x *Trouble) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[48]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4623,7 +4779,7 @@ func (x *Trouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trouble.ProtoReflect.Descriptor instead.
 func (*Trouble) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{48}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Trouble) GetCause() string {
@@ -4734,7 +4890,7 @@ type Sentence struct {
 
 func (x *Sentence) Reset() {
 	*x = Sentence{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4746,7 +4902,7 @@ func (x *Sentence) String() string {
 func (*Sentence) ProtoMessage() {}
 
 func (x *Sentence) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[49]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4759,7 +4915,7 @@ func (x *Sentence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sentence.ProtoReflect.Descriptor instead.
 func (*Sentence) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{49}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Sentence) GetId() string {
@@ -4806,7 +4962,7 @@ type BlobProgress struct {
 
 func (x *BlobProgress) Reset() {
 	*x = BlobProgress{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4818,7 +4974,7 @@ func (x *BlobProgress) String() string {
 func (*BlobProgress) ProtoMessage() {}
 
 func (x *BlobProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[50]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4831,7 +4987,7 @@ func (x *BlobProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlobProgress.ProtoReflect.Descriptor instead.
 func (*BlobProgress) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{50}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *BlobProgress) GetDigest() string {
@@ -4898,7 +5054,7 @@ type SettledRef struct {
 
 func (x *SettledRef) Reset() {
 	*x = SettledRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4910,7 +5066,7 @@ func (x *SettledRef) String() string {
 func (*SettledRef) ProtoMessage() {}
 
 func (x *SettledRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[51]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4923,7 +5079,7 @@ func (x *SettledRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRef.ProtoReflect.Descriptor instead.
 func (*SettledRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{51}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SettledRef) GetSite() string {
@@ -4963,7 +5119,7 @@ type FollowRequest struct {
 
 func (x *FollowRequest) Reset() {
 	*x = FollowRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4975,7 +5131,7 @@ func (x *FollowRequest) String() string {
 func (*FollowRequest) ProtoMessage() {}
 
 func (x *FollowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[52]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4988,7 +5144,7 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
 func (*FollowRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{52}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *FollowRequest) GetMember() *v1.Member {
@@ -5029,7 +5185,7 @@ type Checksums struct {
 
 func (x *Checksums) Reset() {
 	*x = Checksums{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5041,7 +5197,7 @@ func (x *Checksums) String() string {
 func (*Checksums) ProtoMessage() {}
 
 func (x *Checksums) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[53]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5054,7 +5210,7 @@ func (x *Checksums) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checksums.ProtoReflect.Descriptor instead.
 func (*Checksums) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{53}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Checksums) GetId() string {
@@ -5098,7 +5254,7 @@ type FollowResponse struct {
 
 func (x *FollowResponse) Reset() {
 	*x = FollowResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5110,7 +5266,7 @@ func (x *FollowResponse) String() string {
 func (*FollowResponse) ProtoMessage() {}
 
 func (x *FollowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[54]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5123,7 +5279,7 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
 func (*FollowResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{54}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *FollowResponse) GetRoster() *Roster {
@@ -5180,7 +5336,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5192,7 +5348,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[55]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5205,7 +5361,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{55}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Roster) GetCarrier() string {
@@ -5321,7 +5477,7 @@ type ProposeRequest struct {
 
 func (x *ProposeRequest) Reset() {
 	*x = ProposeRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5333,7 +5489,7 @@ func (x *ProposeRequest) String() string {
 func (*ProposeRequest) ProtoMessage() {}
 
 func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[56]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5346,7 +5502,7 @@ func (x *ProposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeRequest.ProtoReflect.Descriptor instead.
 func (*ProposeRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{56}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ProposeRequest) GetSite() string {
@@ -5381,7 +5537,7 @@ type ProposeResponse struct {
 
 func (x *ProposeResponse) Reset() {
 	*x = ProposeResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5393,7 +5549,7 @@ func (x *ProposeResponse) String() string {
 func (*ProposeResponse) ProtoMessage() {}
 
 func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[57]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5406,7 +5562,7 @@ func (x *ProposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProposeResponse.ProtoReflect.Descriptor instead.
 func (*ProposeResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{57}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ProposeResponse) GetResults() []*ChangeResult {
@@ -5434,7 +5590,7 @@ type ChangeResult struct {
 
 func (x *ChangeResult) Reset() {
 	*x = ChangeResult{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5446,7 +5602,7 @@ func (x *ChangeResult) String() string {
 func (*ChangeResult) ProtoMessage() {}
 
 func (x *ChangeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[58]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5459,7 +5615,7 @@ func (x *ChangeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeResult.ProtoReflect.Descriptor instead.
 func (*ChangeResult) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{58}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ChangeResult) GetRevision() uint64 {
@@ -5499,7 +5655,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5511,7 +5667,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[59]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5524,7 +5680,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{59}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{61}
 }
 
 // IdentifyResponse identifies an agent.
@@ -5566,7 +5722,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5578,7 +5734,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[60]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5591,7 +5747,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{60}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *IdentifyResponse) GetSite() string {
@@ -5721,7 +5877,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5733,7 +5889,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[61]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5746,7 +5902,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{61}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RaftHello) GetGroup() string {
@@ -5857,7 +6013,7 @@ type RaftChannel struct {
 
 func (x *RaftChannel) Reset() {
 	*x = RaftChannel{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5869,7 +6025,7 @@ func (x *RaftChannel) String() string {
 func (*RaftChannel) ProtoMessage() {}
 
 func (x *RaftChannel) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[62]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5882,7 +6038,7 @@ func (x *RaftChannel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftChannel.ProtoReflect.Descriptor instead.
 func (*RaftChannel) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{62}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RaftChannel) GetTo() string {
@@ -5915,7 +6071,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5927,7 +6083,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[63]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5940,7 +6096,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{63}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *JoinRequest) GetMember() *v1.Member {
@@ -5975,7 +6131,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5987,7 +6143,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[64]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6000,7 +6156,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{64}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *JoinResponse) GetAccepted() bool {
@@ -6027,7 +6183,7 @@ type RaftReply struct {
 
 func (x *RaftReply) Reset() {
 	*x = RaftReply{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6039,7 +6195,7 @@ func (x *RaftReply) String() string {
 func (*RaftReply) ProtoMessage() {}
 
 func (x *RaftReply) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[65]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6052,7 +6208,7 @@ func (x *RaftReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftReply.ProtoReflect.Descriptor instead.
 func (*RaftReply) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{65}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RaftReply) GetRefusal() string {
@@ -6098,7 +6254,7 @@ type RecoveryAnswer struct {
 
 func (x *RecoveryAnswer) Reset() {
 	*x = RecoveryAnswer{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6110,7 +6266,7 @@ func (x *RecoveryAnswer) String() string {
 func (*RecoveryAnswer) ProtoMessage() {}
 
 func (x *RecoveryAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[66]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6123,7 +6279,7 @@ func (x *RecoveryAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryAnswer.ProtoReflect.Descriptor instead.
 func (*RecoveryAnswer) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{66}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RecoveryAnswer) GetRival() string {
@@ -6164,7 +6320,7 @@ type RecoveryOrder struct {
 
 func (x *RecoveryOrder) Reset() {
 	*x = RecoveryOrder{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6176,7 +6332,7 @@ func (x *RecoveryOrder) String() string {
 func (*RecoveryOrder) ProtoMessage() {}
 
 func (x *RecoveryOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[67]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6189,7 +6345,7 @@ func (x *RecoveryOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryOrder.ProtoReflect.Descriptor instead.
 func (*RecoveryOrder) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{67}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RecoveryOrder) GetDryRun() bool {
@@ -6259,7 +6415,7 @@ type RecoveryReport struct {
 
 func (x *RecoveryReport) Reset() {
 	*x = RecoveryReport{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6271,7 +6427,7 @@ func (x *RecoveryReport) String() string {
 func (*RecoveryReport) ProtoMessage() {}
 
 func (x *RecoveryReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[68]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6284,7 +6440,7 @@ func (x *RecoveryReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryReport.ProtoReflect.Descriptor instead.
 func (*RecoveryReport) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{68}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RecoveryReport) GetFinished() bool {
@@ -6405,7 +6561,7 @@ type NewerRef struct {
 
 func (x *NewerRef) Reset() {
 	*x = NewerRef{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6417,7 +6573,7 @@ func (x *NewerRef) String() string {
 func (*NewerRef) ProtoMessage() {}
 
 func (x *NewerRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[69]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6430,7 +6586,7 @@ func (x *NewerRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewerRef.ProtoReflect.Descriptor instead.
 func (*NewerRef) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{69}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *NewerRef) GetRef() string {
@@ -6460,7 +6616,7 @@ type ShownImage struct {
 
 func (x *ShownImage) Reset() {
 	*x = ShownImage{}
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[70]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6472,7 +6628,7 @@ func (x *ShownImage) String() string {
 func (*ShownImage) ProtoMessage() {}
 
 func (x *ShownImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fanout_tree_v1_tree_proto_msgTypes[70]
+	mi := &file_fanout_tree_v1_tree_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6485,7 +6641,7 @@ func (x *ShownImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShownImage.ProtoReflect.Descriptor instead.
 func (*ShownImage) Descriptor() ([]byte, []int) {
-	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{70}
+	return file_fanout_tree_v1_tree_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ShownImage) GetDigest() string {
@@ -6511,7 +6667,18 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x121\n" +
 	"\aproblem\x18\x03 \x01(\v2\x17.fanout.tree.v1.TroubleR\aproblem\"\x14\n" +
-	"\x12ReportDownResponse\"j\n" +
+	"\x12ReportDownResponse\"\xae\x01\n" +
+	"\x12FindRecordsRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
+	"\x04site\x18\x02 \x01(\tR\x04site\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\tR\x05epoch\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x05 \x01(\tR\n" +
+	"repository\x12\x1c\n" +
+	"\treference\x18\x06 \x01(\tR\treference\"J\n" +
+	"\x13FindRecordsResponse\x123\n" +
+	"\arecords\x18\x01 \x03(\v2\x19.fanout.catalog.v1.RecordR\arecords\"j\n" +
 	"\x14GetTombstonesRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04site\x18\x02 \x01(\tR\x04site\x12\x14\n" +
@@ -6785,7 +6952,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x16\n" +
-	"\x06digest\x18\x03 \x01(\tR\x06digest\"\x86\x02\n" +
+	"\x06digest\x18\x03 \x01(\tR\x06digest\"\xce\x02\n" +
 	"\tPullState\x12\x18\n" +
 	"\aprivate\x18\x01 \x01(\bR\aprivate\x12\x14\n" +
 	"\x05login\x18\x02 \x03(\tR\x05login\x12\x1a\n" +
@@ -6793,7 +6960,11 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\fstale_robots\x18\x04 \x01(\bR\vstaleRobots\x12(\n" +
 	"\x10may_make_private\x18\x05 \x01(\bR\x0emayMakePrivate\x12'\n" +
 	"\x0frobots_checksum\x18\x06 \x01(\aR\x0erobotsChecksum\x127\n" +
-	"\x06robots\x18\a \x03(\v2\x1f.fanout.tree.v1.RobotDifferenceR\x06robots\"t\n" +
+	"\x06robots\x18\a \x03(\v2\x1f.fanout.tree.v1.RobotDifferenceR\x06robots\x12 \n" +
+	"\ton_demand\x18\b \x01(\bH\x00R\bonDemand\x88\x01\x01\x12\x16\n" +
+	"\x06misses\x18\t \x03(\tR\x06missesB\f\n" +
+	"\n" +
+	"_on_demand\"t\n" +
 	"\x0fRobotDifference\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\tR\aaccount\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
@@ -7049,7 +7220,7 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\n" +
 	"ShownImage\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x16\n" +
-	"\x06groups\x18\x02 \x03(\tR\x06groups2\xa6\x06\n" +
+	"\x06groups\x18\x02 \x03(\tR\x06groups2\xfe\x06\n" +
 	"\vTreeService\x12K\n" +
 	"\x06Attach\x12\x1d.fanout.tree.v1.AttachRequest\x1a\x1e.fanout.tree.v1.AttachResponse(\x010\x01\x12K\n" +
 	"\x06Follow\x12\x1d.fanout.tree.v1.FollowRequest\x1a\x1e.fanout.tree.v1.FollowResponse(\x010\x01\x12J\n" +
@@ -7060,7 +7231,8 @@ const file_fanout_tree_v1_tree_proto_rawDesc = "" +
 	"\bIdentify\x12\x1f.fanout.tree.v1.IdentifyRequest\x1a .fanout.tree.v1.IdentifyResponse\x12S\n" +
 	"\n" +
 	"GetRecords\x12!.fanout.tree.v1.GetRecordsRequest\x1a\".fanout.tree.v1.GetRecordsResponse\x12\\\n" +
-	"\rGetTombstones\x12$.fanout.tree.v1.GetTombstonesRequest\x1a%.fanout.tree.v1.GetTombstonesResponse\x12S\n" +
+	"\rGetTombstones\x12$.fanout.tree.v1.GetTombstonesRequest\x1a%.fanout.tree.v1.GetTombstonesResponse\x12V\n" +
+	"\vFindRecords\x12\".fanout.tree.v1.FindRecordsRequest\x1a#.fanout.tree.v1.FindRecordsResponse\x12S\n" +
 	"\n" +
 	"ReportDown\x12!.fanout.tree.v1.ReportDownRequest\x1a\".fanout.tree.v1.ReportDownResponseB9Z7github.com/fanout-io/fanout/proto/fanout/tree/v1;treev1b\x06proto3"
 
@@ -7076,270 +7248,275 @@ func file_fanout_tree_v1_tree_proto_rawDescGZIP() []byte {
 	return file_fanout_tree_v1_tree_proto_rawDescData
 }
 
-var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
+var file_fanout_tree_v1_tree_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
 var file_fanout_tree_v1_tree_proto_goTypes = []any{
 	(*ReportDownRequest)(nil),     // 0: fanout.tree.v1.ReportDownRequest
 	(*ReportDownResponse)(nil),    // 1: fanout.tree.v1.ReportDownResponse
-	(*GetTombstonesRequest)(nil),  // 2: fanout.tree.v1.GetTombstonesRequest
-	(*GetTombstonesResponse)(nil), // 3: fanout.tree.v1.GetTombstonesResponse
-	(*GetRecordsRequest)(nil),     // 4: fanout.tree.v1.GetRecordsRequest
-	(*GetRecordsResponse)(nil),    // 5: fanout.tree.v1.GetRecordsResponse
-	(*Trust)(nil),                 // 6: fanout.tree.v1.Trust
-	(*RemindRequest)(nil),         // 7: fanout.tree.v1.RemindRequest
-	(*RemindResponse)(nil),        // 8: fanout.tree.v1.RemindResponse
-	(*VouchRequest)(nil),          // 9: fanout.tree.v1.VouchRequest
-	(*VouchResponse)(nil),         // 10: fanout.tree.v1.VouchResponse
-	(*TunnelRequest)(nil),         // 11: fanout.tree.v1.TunnelRequest
-	(*TunnelHello)(nil),           // 12: fanout.tree.v1.TunnelHello
-	(*TunnelResponse)(nil),        // 13: fanout.tree.v1.TunnelResponse
-	(*AttachRequest)(nil),         // 14: fanout.tree.v1.AttachRequest
-	(*Hello)(nil),                 // 15: fanout.tree.v1.Hello
-	(*Ack)(nil),                   // 16: fanout.tree.v1.Ack
-	(*AttachResponse)(nil),        // 17: fanout.tree.v1.AttachResponse
-	(*Redirect)(nil),              // 18: fanout.tree.v1.Redirect
-	(*Welcome)(nil),               // 19: fanout.tree.v1.Welcome
-	(*Parents)(nil),               // 20: fanout.tree.v1.Parents
-	(*GroupAddresses)(nil),        // 21: fanout.tree.v1.GroupAddresses
-	(*ParentMember)(nil),          // 22: fanout.tree.v1.ParentMember
-	(*Records)(nil),               // 23: fanout.tree.v1.Records
-	(*Heartbeat)(nil),             // 24: fanout.tree.v1.Heartbeat
-	(*CutOff)(nil),                // 25: fanout.tree.v1.CutOff
-	(*Unpublished)(nil),           // 26: fanout.tree.v1.Unpublished
-	(*UnreadRegistry)(nil),        // 27: fanout.tree.v1.UnreadRegistry
-	(*HealthUpdate)(nil),          // 28: fanout.tree.v1.HealthUpdate
-	(*GroupHealth)(nil),           // 29: fanout.tree.v1.GroupHealth
-	(*SiteHealth)(nil),            // 30: fanout.tree.v1.SiteHealth
-	(*Leftovers)(nil),             // 31: fanout.tree.v1.Leftovers
-	(*LeftoverTag)(nil),           // 32: fanout.tree.v1.LeftoverTag
-	(*PullState)(nil),             // 33: fanout.tree.v1.PullState
-	(*RobotDifference)(nil),       // 34: fanout.tree.v1.RobotDifference
-	(*HarborProjects)(nil),        // 35: fanout.tree.v1.HarborProjects
-	(*AuthorityKeys)(nil),         // 36: fanout.tree.v1.AuthorityKeys
-	(*MemberRemoval)(nil),         // 37: fanout.tree.v1.MemberRemoval
-	(*Safekeeping)(nil),           // 38: fanout.tree.v1.Safekeeping
-	(*Expiry)(nil),                // 39: fanout.tree.v1.Expiry
-	(*Deferred)(nil),              // 40: fanout.tree.v1.Deferred
-	(*PurgeReport)(nil),           // 41: fanout.tree.v1.PurgeReport
-	(*OpenPurge)(nil),             // 42: fanout.tree.v1.OpenPurge
-	(*Shadow)(nil),                // 43: fanout.tree.v1.Shadow
-	(*RegistryName)(nil),          // 44: fanout.tree.v1.RegistryName
-	(*Disk)(nil),                  // 45: fanout.tree.v1.Disk
-	(*PendingRef)(nil),            // 46: fanout.tree.v1.PendingRef
-	(*PendingRuns)(nil),           // 47: fanout.tree.v1.PendingRuns
-	(*Trouble)(nil),               // 48: fanout.tree.v1.Trouble
-	(*Sentence)(nil),              // 49: fanout.tree.v1.Sentence
-	(*BlobProgress)(nil),          // 50: fanout.tree.v1.BlobProgress
-	(*SettledRef)(nil),            // 51: fanout.tree.v1.SettledRef
-	(*FollowRequest)(nil),         // 52: fanout.tree.v1.FollowRequest
-	(*Checksums)(nil),             // 53: fanout.tree.v1.Checksums
-	(*FollowResponse)(nil),        // 54: fanout.tree.v1.FollowResponse
-	(*Roster)(nil),                // 55: fanout.tree.v1.Roster
-	(*ProposeRequest)(nil),        // 56: fanout.tree.v1.ProposeRequest
-	(*ProposeResponse)(nil),       // 57: fanout.tree.v1.ProposeResponse
-	(*ChangeResult)(nil),          // 58: fanout.tree.v1.ChangeResult
-	(*IdentifyRequest)(nil),       // 59: fanout.tree.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),      // 60: fanout.tree.v1.IdentifyResponse
-	(*RaftHello)(nil),             // 61: fanout.tree.v1.RaftHello
-	(*RaftChannel)(nil),           // 62: fanout.tree.v1.RaftChannel
-	(*JoinRequest)(nil),           // 63: fanout.tree.v1.JoinRequest
-	(*JoinResponse)(nil),          // 64: fanout.tree.v1.JoinResponse
-	(*RaftReply)(nil),             // 65: fanout.tree.v1.RaftReply
-	(*RecoveryAnswer)(nil),        // 66: fanout.tree.v1.RecoveryAnswer
-	(*RecoveryOrder)(nil),         // 67: fanout.tree.v1.RecoveryOrder
-	(*RecoveryReport)(nil),        // 68: fanout.tree.v1.RecoveryReport
-	(*NewerRef)(nil),              // 69: fanout.tree.v1.NewerRef
-	(*ShownImage)(nil),            // 70: fanout.tree.v1.ShownImage
-	nil,                           // 71: fanout.tree.v1.Hello.LabelsEntry
-	nil,                           // 72: fanout.tree.v1.GroupHealth.LabelsEntry
-	nil,                           // 73: fanout.tree.v1.Checksums.PartsEntry
-	nil,                           // 74: fanout.tree.v1.IdentifyResponse.FoundingEntry
-	nil,                           // 75: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	(*v1.Record)(nil),             // 76: fanout.catalog.v1.Record
-	(*v1.Access)(nil),             // 77: fanout.catalog.v1.Access
-	(*v1.Position)(nil),           // 78: fanout.catalog.v1.Position
-	(*v1.Scope)(nil),              // 79: fanout.catalog.v1.Scope
-	(*v1.ResyncProgress)(nil),     // 80: fanout.catalog.v1.ResyncProgress
-	(*v1.Holding)(nil),            // 81: fanout.catalog.v1.Holding
-	(*v1.Partial)(nil),            // 82: fanout.catalog.v1.Partial
-	(*v1.Ancestor)(nil),           // 83: fanout.catalog.v1.Ancestor
-	(*v1.Freeze)(nil),             // 84: fanout.catalog.v1.Freeze
-	(*v11.Manifest)(nil),          // 85: fanout.transfer.v1.Manifest
-	(*v1.FrozenTag)(nil),          // 86: fanout.catalog.v1.FrozenTag
-	(*timestamppb.Timestamp)(nil), // 87: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 88: google.protobuf.Duration
-	(*v1.GroupSite)(nil),          // 89: fanout.catalog.v1.GroupSite
-	(*v1.KeepRule)(nil),           // 90: fanout.catalog.v1.KeepRule
-	(*v1.RateOverride)(nil),       // 91: fanout.catalog.v1.RateOverride
-	(*v1.GroupValues)(nil),        // 92: fanout.catalog.v1.GroupValues
-	(v11.DeltaStep)(0),            // 93: fanout.transfer.v1.DeltaStep
-	(*v1.Member)(nil),             // 94: fanout.catalog.v1.Member
-	(*v1.Change)(nil),             // 95: fanout.catalog.v1.Change
+	(*FindRecordsRequest)(nil),    // 2: fanout.tree.v1.FindRecordsRequest
+	(*FindRecordsResponse)(nil),   // 3: fanout.tree.v1.FindRecordsResponse
+	(*GetTombstonesRequest)(nil),  // 4: fanout.tree.v1.GetTombstonesRequest
+	(*GetTombstonesResponse)(nil), // 5: fanout.tree.v1.GetTombstonesResponse
+	(*GetRecordsRequest)(nil),     // 6: fanout.tree.v1.GetRecordsRequest
+	(*GetRecordsResponse)(nil),    // 7: fanout.tree.v1.GetRecordsResponse
+	(*Trust)(nil),                 // 8: fanout.tree.v1.Trust
+	(*RemindRequest)(nil),         // 9: fanout.tree.v1.RemindRequest
+	(*RemindResponse)(nil),        // 10: fanout.tree.v1.RemindResponse
+	(*VouchRequest)(nil),          // 11: fanout.tree.v1.VouchRequest
+	(*VouchResponse)(nil),         // 12: fanout.tree.v1.VouchResponse
+	(*TunnelRequest)(nil),         // 13: fanout.tree.v1.TunnelRequest
+	(*TunnelHello)(nil),           // 14: fanout.tree.v1.TunnelHello
+	(*TunnelResponse)(nil),        // 15: fanout.tree.v1.TunnelResponse
+	(*AttachRequest)(nil),         // 16: fanout.tree.v1.AttachRequest
+	(*Hello)(nil),                 // 17: fanout.tree.v1.Hello
+	(*Ack)(nil),                   // 18: fanout.tree.v1.Ack
+	(*AttachResponse)(nil),        // 19: fanout.tree.v1.AttachResponse
+	(*Redirect)(nil),              // 20: fanout.tree.v1.Redirect
+	(*Welcome)(nil),               // 21: fanout.tree.v1.Welcome
+	(*Parents)(nil),               // 22: fanout.tree.v1.Parents
+	(*GroupAddresses)(nil),        // 23: fanout.tree.v1.GroupAddresses
+	(*ParentMember)(nil),          // 24: fanout.tree.v1.ParentMember
+	(*Records)(nil),               // 25: fanout.tree.v1.Records
+	(*Heartbeat)(nil),             // 26: fanout.tree.v1.Heartbeat
+	(*CutOff)(nil),                // 27: fanout.tree.v1.CutOff
+	(*Unpublished)(nil),           // 28: fanout.tree.v1.Unpublished
+	(*UnreadRegistry)(nil),        // 29: fanout.tree.v1.UnreadRegistry
+	(*HealthUpdate)(nil),          // 30: fanout.tree.v1.HealthUpdate
+	(*GroupHealth)(nil),           // 31: fanout.tree.v1.GroupHealth
+	(*SiteHealth)(nil),            // 32: fanout.tree.v1.SiteHealth
+	(*Leftovers)(nil),             // 33: fanout.tree.v1.Leftovers
+	(*LeftoverTag)(nil),           // 34: fanout.tree.v1.LeftoverTag
+	(*PullState)(nil),             // 35: fanout.tree.v1.PullState
+	(*RobotDifference)(nil),       // 36: fanout.tree.v1.RobotDifference
+	(*HarborProjects)(nil),        // 37: fanout.tree.v1.HarborProjects
+	(*AuthorityKeys)(nil),         // 38: fanout.tree.v1.AuthorityKeys
+	(*MemberRemoval)(nil),         // 39: fanout.tree.v1.MemberRemoval
+	(*Safekeeping)(nil),           // 40: fanout.tree.v1.Safekeeping
+	(*Expiry)(nil),                // 41: fanout.tree.v1.Expiry
+	(*Deferred)(nil),              // 42: fanout.tree.v1.Deferred
+	(*PurgeReport)(nil),           // 43: fanout.tree.v1.PurgeReport
+	(*OpenPurge)(nil),             // 44: fanout.tree.v1.OpenPurge
+	(*Shadow)(nil),                // 45: fanout.tree.v1.Shadow
+	(*RegistryName)(nil),          // 46: fanout.tree.v1.RegistryName
+	(*Disk)(nil),                  // 47: fanout.tree.v1.Disk
+	(*PendingRef)(nil),            // 48: fanout.tree.v1.PendingRef
+	(*PendingRuns)(nil),           // 49: fanout.tree.v1.PendingRuns
+	(*Trouble)(nil),               // 50: fanout.tree.v1.Trouble
+	(*Sentence)(nil),              // 51: fanout.tree.v1.Sentence
+	(*BlobProgress)(nil),          // 52: fanout.tree.v1.BlobProgress
+	(*SettledRef)(nil),            // 53: fanout.tree.v1.SettledRef
+	(*FollowRequest)(nil),         // 54: fanout.tree.v1.FollowRequest
+	(*Checksums)(nil),             // 55: fanout.tree.v1.Checksums
+	(*FollowResponse)(nil),        // 56: fanout.tree.v1.FollowResponse
+	(*Roster)(nil),                // 57: fanout.tree.v1.Roster
+	(*ProposeRequest)(nil),        // 58: fanout.tree.v1.ProposeRequest
+	(*ProposeResponse)(nil),       // 59: fanout.tree.v1.ProposeResponse
+	(*ChangeResult)(nil),          // 60: fanout.tree.v1.ChangeResult
+	(*IdentifyRequest)(nil),       // 61: fanout.tree.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),      // 62: fanout.tree.v1.IdentifyResponse
+	(*RaftHello)(nil),             // 63: fanout.tree.v1.RaftHello
+	(*RaftChannel)(nil),           // 64: fanout.tree.v1.RaftChannel
+	(*JoinRequest)(nil),           // 65: fanout.tree.v1.JoinRequest
+	(*JoinResponse)(nil),          // 66: fanout.tree.v1.JoinResponse
+	(*RaftReply)(nil),             // 67: fanout.tree.v1.RaftReply
+	(*RecoveryAnswer)(nil),        // 68: fanout.tree.v1.RecoveryAnswer
+	(*RecoveryOrder)(nil),         // 69: fanout.tree.v1.RecoveryOrder
+	(*RecoveryReport)(nil),        // 70: fanout.tree.v1.RecoveryReport
+	(*NewerRef)(nil),              // 71: fanout.tree.v1.NewerRef
+	(*ShownImage)(nil),            // 72: fanout.tree.v1.ShownImage
+	nil,                           // 73: fanout.tree.v1.Hello.LabelsEntry
+	nil,                           // 74: fanout.tree.v1.GroupHealth.LabelsEntry
+	nil,                           // 75: fanout.tree.v1.Checksums.PartsEntry
+	nil,                           // 76: fanout.tree.v1.IdentifyResponse.FoundingEntry
+	nil,                           // 77: fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	(*v1.Record)(nil),             // 78: fanout.catalog.v1.Record
+	(*v1.Access)(nil),             // 79: fanout.catalog.v1.Access
+	(*v1.Position)(nil),           // 80: fanout.catalog.v1.Position
+	(*v1.Scope)(nil),              // 81: fanout.catalog.v1.Scope
+	(*v1.ResyncProgress)(nil),     // 82: fanout.catalog.v1.ResyncProgress
+	(*v1.Holding)(nil),            // 83: fanout.catalog.v1.Holding
+	(*v1.Partial)(nil),            // 84: fanout.catalog.v1.Partial
+	(*v1.Ancestor)(nil),           // 85: fanout.catalog.v1.Ancestor
+	(*v1.Freeze)(nil),             // 86: fanout.catalog.v1.Freeze
+	(*v11.Manifest)(nil),          // 87: fanout.transfer.v1.Manifest
+	(*v1.FrozenTag)(nil),          // 88: fanout.catalog.v1.FrozenTag
+	(*timestamppb.Timestamp)(nil), // 89: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 90: google.protobuf.Duration
+	(*v1.GroupSite)(nil),          // 91: fanout.catalog.v1.GroupSite
+	(*v1.KeepRule)(nil),           // 92: fanout.catalog.v1.KeepRule
+	(*v1.RateOverride)(nil),       // 93: fanout.catalog.v1.RateOverride
+	(*v1.GroupValues)(nil),        // 94: fanout.catalog.v1.GroupValues
+	(v11.DeltaStep)(0),            // 95: fanout.transfer.v1.DeltaStep
+	(*v1.Member)(nil),             // 96: fanout.catalog.v1.Member
+	(*v1.Change)(nil),             // 97: fanout.catalog.v1.Change
 }
 var file_fanout_tree_v1_tree_proto_depIdxs = []int32{
-	48,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
-	76,  // 1: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
-	76,  // 2: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
-	77,  // 3: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
-	76,  // 4: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
-	66,  // 5: fanout.tree.v1.RemindRequest.answer:type_name -> fanout.tree.v1.RecoveryAnswer
-	6,   // 6: fanout.tree.v1.RemindRequest.successor:type_name -> fanout.tree.v1.Trust
-	12,  // 7: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
-	15,  // 8: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
-	16,  // 9: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
-	28,  // 10: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	78,  // 11: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
-	79,  // 12: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
-	71,  // 13: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
-	80,  // 14: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
-	81,  // 15: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
-	82,  // 16: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
-	78,  // 17: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
-	18,  // 18: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
-	19,  // 19: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
-	23,  // 20: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
-	24,  // 21: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
-	20,  // 22: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
-	78,  // 23: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
-	83,  // 24: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
-	20,  // 25: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
-	84,  // 26: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
-	6,   // 27: fanout.tree.v1.Welcome.trust:type_name -> fanout.tree.v1.Trust
-	22,  // 28: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
-	21,  // 29: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 30: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
-	76,  // 31: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
-	85,  // 32: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
-	78,  // 33: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
-	79,  // 34: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
-	86,  // 35: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
-	78,  // 36: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
-	87,  // 37: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
-	84,  // 38: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
-	25,  // 39: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 40: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
-	77,  // 41: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
-	6,   // 42: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
-	88,  // 43: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
-	87,  // 44: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
-	46,  // 45: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
-	27,  // 46: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
-	87,  // 47: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
-	29,  // 48: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
-	30,  // 49: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
-	46,  // 50: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
-	51,  // 51: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
-	78,  // 52: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
-	72,  // 53: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
-	87,  // 54: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
-	79,  // 55: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
-	89,  // 56: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
-	84,  // 57: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
-	87,  // 58: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
-	37,  // 59: fanout.tree.v1.GroupHealth.removals:type_name -> fanout.tree.v1.MemberRemoval
-	79,  // 60: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
-	90,  // 61: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
-	91,  // 62: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
-	92,  // 63: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
-	87,  // 64: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
-	45,  // 65: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
-	45,  // 66: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
-	87,  // 67: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
-	87,  // 68: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
-	87,  // 69: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
-	87,  // 70: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
-	79,  // 71: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
-	87,  // 72: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
-	48,  // 73: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
-	44,  // 74: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
-	87,  // 75: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
-	43,  // 76: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
-	87,  // 77: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
-	41,  // 78: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
-	40,  // 79: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
-	48,  // 80: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
-	39,  // 81: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
-	49,  // 82: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	48,  // 83: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
-	36,  // 84: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
-	38,  // 85: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
-	35,  // 86: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
-	33,  // 87: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
-	87,  // 88: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
-	31,  // 89: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
-	32,  // 90: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
-	79,  // 91: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
-	34,  // 92: fanout.tree.v1.PullState.robots:type_name -> fanout.tree.v1.RobotDifference
-	87,  // 93: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
-	87,  // 94: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
-	87,  // 95: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
-	42,  // 96: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
-	48,  // 97: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
-	87,  // 98: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
-	87,  // 99: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
-	87,  // 100: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
-	48,  // 101: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
-	50,  // 102: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
-	47,  // 103: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
-	49,  // 104: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
-	49,  // 105: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
-	49,  // 106: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
-	87,  // 107: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
-	49,  // 108: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
-	87,  // 109: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
-	93,  // 110: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
-	94,  // 111: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
-	28,  // 112: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
-	53,  // 113: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
-	73,  // 114: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
-	55,  // 115: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
-	22,  // 116: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
-	22,  // 117: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
-	25,  // 118: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
-	26,  // 119: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
-	53,  // 120: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
-	6,   // 121: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
-	21,  // 122: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
-	21,  // 123: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
-	95,  // 124: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
-	58,  // 125: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
-	76,  // 126: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
-	74,  // 127: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
-	75,  // 128: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
-	62,  // 129: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
-	59,  // 130: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
-	63,  // 131: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
-	94,  // 132: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
-	60,  // 133: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
-	64,  // 134: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
-	84,  // 135: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
-	69,  // 136: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
-	69,  // 137: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
-	70,  // 138: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
-	14,  // 139: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
-	52,  // 140: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
-	56,  // 141: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
-	9,   // 142: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
-	7,   // 143: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
-	11,  // 144: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
-	59,  // 145: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
-	4,   // 146: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
-	2,   // 147: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
-	0,   // 148: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
-	17,  // 149: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
-	54,  // 150: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
-	57,  // 151: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
-	10,  // 152: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
-	8,   // 153: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
-	13,  // 154: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
-	60,  // 155: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
-	5,   // 156: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
-	3,   // 157: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
-	1,   // 158: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
-	149, // [149:159] is the sub-list for method output_type
-	139, // [139:149] is the sub-list for method input_type
-	139, // [139:139] is the sub-list for extension type_name
-	139, // [139:139] is the sub-list for extension extendee
-	0,   // [0:139] is the sub-list for field type_name
+	50,  // 0: fanout.tree.v1.ReportDownRequest.problem:type_name -> fanout.tree.v1.Trouble
+	78,  // 1: fanout.tree.v1.FindRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	78,  // 2: fanout.tree.v1.GetTombstonesResponse.tombstones:type_name -> fanout.catalog.v1.Record
+	78,  // 3: fanout.tree.v1.GetRecordsResponse.records:type_name -> fanout.catalog.v1.Record
+	79,  // 4: fanout.tree.v1.RemindRequest.access:type_name -> fanout.catalog.v1.Access
+	78,  // 5: fanout.tree.v1.RemindRequest.records:type_name -> fanout.catalog.v1.Record
+	68,  // 6: fanout.tree.v1.RemindRequest.answer:type_name -> fanout.tree.v1.RecoveryAnswer
+	8,   // 7: fanout.tree.v1.RemindRequest.successor:type_name -> fanout.tree.v1.Trust
+	14,  // 8: fanout.tree.v1.TunnelRequest.hello:type_name -> fanout.tree.v1.TunnelHello
+	17,  // 9: fanout.tree.v1.AttachRequest.hello:type_name -> fanout.tree.v1.Hello
+	18,  // 10: fanout.tree.v1.AttachRequest.ack:type_name -> fanout.tree.v1.Ack
+	30,  // 11: fanout.tree.v1.AttachRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	80,  // 12: fanout.tree.v1.Hello.position:type_name -> fanout.catalog.v1.Position
+	81,  // 13: fanout.tree.v1.Hello.demand:type_name -> fanout.catalog.v1.Scope
+	73,  // 14: fanout.tree.v1.Hello.labels:type_name -> fanout.tree.v1.Hello.LabelsEntry
+	82,  // 15: fanout.tree.v1.Hello.progress:type_name -> fanout.catalog.v1.ResyncProgress
+	83,  // 16: fanout.tree.v1.Hello.holding:type_name -> fanout.catalog.v1.Holding
+	84,  // 17: fanout.tree.v1.Hello.partial:type_name -> fanout.catalog.v1.Partial
+	80,  // 18: fanout.tree.v1.Ack.position:type_name -> fanout.catalog.v1.Position
+	20,  // 19: fanout.tree.v1.AttachResponse.redirect:type_name -> fanout.tree.v1.Redirect
+	21,  // 20: fanout.tree.v1.AttachResponse.welcome:type_name -> fanout.tree.v1.Welcome
+	25,  // 21: fanout.tree.v1.AttachResponse.records:type_name -> fanout.tree.v1.Records
+	26,  // 22: fanout.tree.v1.AttachResponse.heartbeat:type_name -> fanout.tree.v1.Heartbeat
+	22,  // 23: fanout.tree.v1.AttachResponse.parents:type_name -> fanout.tree.v1.Parents
+	80,  // 24: fanout.tree.v1.Welcome.position:type_name -> fanout.catalog.v1.Position
+	85,  // 25: fanout.tree.v1.Welcome.ancestors:type_name -> fanout.catalog.v1.Ancestor
+	22,  // 26: fanout.tree.v1.Welcome.parents:type_name -> fanout.tree.v1.Parents
+	86,  // 27: fanout.tree.v1.Welcome.freezes:type_name -> fanout.catalog.v1.Freeze
+	8,   // 28: fanout.tree.v1.Welcome.trust:type_name -> fanout.tree.v1.Trust
+	24,  // 29: fanout.tree.v1.Parents.members:type_name -> fanout.tree.v1.ParentMember
+	23,  // 30: fanout.tree.v1.Parents.all:type_name -> fanout.tree.v1.GroupAddresses
+	23,  // 31: fanout.tree.v1.Parents.above:type_name -> fanout.tree.v1.GroupAddresses
+	78,  // 32: fanout.tree.v1.Records.records:type_name -> fanout.catalog.v1.Record
+	87,  // 33: fanout.tree.v1.Records.manifests:type_name -> fanout.transfer.v1.Manifest
+	80,  // 34: fanout.tree.v1.Records.position:type_name -> fanout.catalog.v1.Position
+	81,  // 35: fanout.tree.v1.Records.demand:type_name -> fanout.catalog.v1.Scope
+	88,  // 36: fanout.tree.v1.Records.frozen_tags:type_name -> fanout.catalog.v1.FrozenTag
+	80,  // 37: fanout.tree.v1.Heartbeat.position:type_name -> fanout.catalog.v1.Position
+	89,  // 38: fanout.tree.v1.Heartbeat.time:type_name -> google.protobuf.Timestamp
+	86,  // 39: fanout.tree.v1.Heartbeat.freezes:type_name -> fanout.catalog.v1.Freeze
+	27,  // 40: fanout.tree.v1.Heartbeat.cut_off:type_name -> fanout.tree.v1.CutOff
+	28,  // 41: fanout.tree.v1.Heartbeat.unpublished:type_name -> fanout.tree.v1.Unpublished
+	79,  // 42: fanout.tree.v1.Heartbeat.access:type_name -> fanout.catalog.v1.Access
+	8,   // 43: fanout.tree.v1.Heartbeat.trust:type_name -> fanout.tree.v1.Trust
+	90,  // 44: fanout.tree.v1.Heartbeat.next:type_name -> google.protobuf.Duration
+	89,  // 45: fanout.tree.v1.CutOff.since:type_name -> google.protobuf.Timestamp
+	48,  // 46: fanout.tree.v1.Unpublished.refs:type_name -> fanout.tree.v1.PendingRef
+	29,  // 47: fanout.tree.v1.Unpublished.unread:type_name -> fanout.tree.v1.UnreadRegistry
+	89,  // 48: fanout.tree.v1.UnreadRegistry.since:type_name -> google.protobuf.Timestamp
+	31,  // 49: fanout.tree.v1.HealthUpdate.groups:type_name -> fanout.tree.v1.GroupHealth
+	32,  // 50: fanout.tree.v1.HealthUpdate.sites:type_name -> fanout.tree.v1.SiteHealth
+	48,  // 51: fanout.tree.v1.HealthUpdate.pending:type_name -> fanout.tree.v1.PendingRef
+	53,  // 52: fanout.tree.v1.HealthUpdate.settled:type_name -> fanout.tree.v1.SettledRef
+	80,  // 53: fanout.tree.v1.GroupHealth.position:type_name -> fanout.catalog.v1.Position
+	74,  // 54: fanout.tree.v1.GroupHealth.labels:type_name -> fanout.tree.v1.GroupHealth.LabelsEntry
+	89,  // 55: fanout.tree.v1.GroupHealth.last_contact:type_name -> google.protobuf.Timestamp
+	81,  // 56: fanout.tree.v1.GroupHealth.demand:type_name -> fanout.catalog.v1.Scope
+	91,  // 57: fanout.tree.v1.GroupHealth.sites:type_name -> fanout.catalog.v1.GroupSite
+	86,  // 58: fanout.tree.v1.GroupHealth.freeze:type_name -> fanout.catalog.v1.Freeze
+	89,  // 59: fanout.tree.v1.GroupHealth.detached_since:type_name -> google.protobuf.Timestamp
+	39,  // 60: fanout.tree.v1.GroupHealth.removals:type_name -> fanout.tree.v1.MemberRemoval
+	81,  // 61: fanout.tree.v1.GroupHealth.received:type_name -> fanout.catalog.v1.Scope
+	92,  // 62: fanout.tree.v1.GroupHealth.keep_rule:type_name -> fanout.catalog.v1.KeepRule
+	93,  // 63: fanout.tree.v1.GroupHealth.rate_override:type_name -> fanout.catalog.v1.RateOverride
+	94,  // 64: fanout.tree.v1.GroupHealth.own:type_name -> fanout.catalog.v1.GroupValues
+	89,  // 65: fanout.tree.v1.SiteHealth.last_contact:type_name -> google.protobuf.Timestamp
+	47,  // 66: fanout.tree.v1.SiteHealth.disk:type_name -> fanout.tree.v1.Disk
+	47,  // 67: fanout.tree.v1.SiteHealth.registry_disk:type_name -> fanout.tree.v1.Disk
+	89,  // 68: fanout.tree.v1.SiteHealth.certificate_expires:type_name -> google.protobuf.Timestamp
+	89,  // 69: fanout.tree.v1.SiteHealth.existing_since:type_name -> google.protobuf.Timestamp
+	89,  // 70: fanout.tree.v1.SiteHealth.webhooks_refused_since:type_name -> google.protobuf.Timestamp
+	89,  // 71: fanout.tree.v1.SiteHealth.registry_failing_since:type_name -> google.protobuf.Timestamp
+	81,  // 72: fanout.tree.v1.SiteHealth.received:type_name -> fanout.catalog.v1.Scope
+	89,  // 73: fanout.tree.v1.SiteHealth.compared:type_name -> google.protobuf.Timestamp
+	50,  // 74: fanout.tree.v1.SiteHealth.trouble:type_name -> fanout.tree.v1.Trouble
+	46,  // 75: fanout.tree.v1.SiteHealth.registry_names:type_name -> fanout.tree.v1.RegistryName
+	89,  // 76: fanout.tree.v1.SiteHealth.registry_open_since:type_name -> google.protobuf.Timestamp
+	45,  // 77: fanout.tree.v1.SiteHealth.shadow:type_name -> fanout.tree.v1.Shadow
+	89,  // 78: fanout.tree.v1.SiteHealth.state_since:type_name -> google.protobuf.Timestamp
+	43,  // 79: fanout.tree.v1.SiteHealth.purges:type_name -> fanout.tree.v1.PurgeReport
+	42,  // 80: fanout.tree.v1.SiteHealth.deferred:type_name -> fanout.tree.v1.Deferred
+	50,  // 81: fanout.tree.v1.SiteHealth.down:type_name -> fanout.tree.v1.Trouble
+	41,  // 82: fanout.tree.v1.SiteHealth.expiries:type_name -> fanout.tree.v1.Expiry
+	51,  // 83: fanout.tree.v1.SiteHealth.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	50,  // 84: fanout.tree.v1.SiteHealth.other_troubles:type_name -> fanout.tree.v1.Trouble
+	38,  // 85: fanout.tree.v1.SiteHealth.authorities:type_name -> fanout.tree.v1.AuthorityKeys
+	40,  // 86: fanout.tree.v1.SiteHealth.safekeeping:type_name -> fanout.tree.v1.Safekeeping
+	37,  // 87: fanout.tree.v1.SiteHealth.projects:type_name -> fanout.tree.v1.HarborProjects
+	35,  // 88: fanout.tree.v1.SiteHealth.pull:type_name -> fanout.tree.v1.PullState
+	89,  // 89: fanout.tree.v1.SiteHealth.read_only_since:type_name -> google.protobuf.Timestamp
+	33,  // 90: fanout.tree.v1.SiteHealth.leftovers:type_name -> fanout.tree.v1.Leftovers
+	34,  // 91: fanout.tree.v1.Leftovers.tags:type_name -> fanout.tree.v1.LeftoverTag
+	81,  // 92: fanout.tree.v1.Leftovers.followed:type_name -> fanout.catalog.v1.Scope
+	36,  // 93: fanout.tree.v1.PullState.robots:type_name -> fanout.tree.v1.RobotDifference
+	89,  // 94: fanout.tree.v1.MemberRemoval.at:type_name -> google.protobuf.Timestamp
+	89,  // 95: fanout.tree.v1.Safekeeping.last_backup:type_name -> google.protobuf.Timestamp
+	89,  // 96: fanout.tree.v1.Expiry.not_after:type_name -> google.protobuf.Timestamp
+	44,  // 97: fanout.tree.v1.PurgeReport.open:type_name -> fanout.tree.v1.OpenPurge
+	50,  // 98: fanout.tree.v1.OpenPurge.trouble:type_name -> fanout.tree.v1.Trouble
+	89,  // 99: fanout.tree.v1.Disk.low_since:type_name -> google.protobuf.Timestamp
+	89,  // 100: fanout.tree.v1.PendingRef.since:type_name -> google.protobuf.Timestamp
+	89,  // 101: fanout.tree.v1.PendingRef.next_attempt:type_name -> google.protobuf.Timestamp
+	50,  // 102: fanout.tree.v1.PendingRef.trouble:type_name -> fanout.tree.v1.Trouble
+	52,  // 103: fanout.tree.v1.PendingRef.blob:type_name -> fanout.tree.v1.BlobProgress
+	49,  // 104: fanout.tree.v1.PendingRef.index:type_name -> fanout.tree.v1.PendingRuns
+	51,  // 105: fanout.tree.v1.PendingRef.reason_sentence:type_name -> fanout.tree.v1.Sentence
+	51,  // 106: fanout.tree.v1.Trouble.summary_sentence:type_name -> fanout.tree.v1.Sentence
+	51,  // 107: fanout.tree.v1.Trouble.mend_sentence:type_name -> fanout.tree.v1.Sentence
+	89,  // 108: fanout.tree.v1.Trouble.since:type_name -> google.protobuf.Timestamp
+	51,  // 109: fanout.tree.v1.Sentence.args:type_name -> fanout.tree.v1.Sentence
+	89,  // 110: fanout.tree.v1.BlobProgress.since:type_name -> google.protobuf.Timestamp
+	95,  // 111: fanout.tree.v1.BlobProgress.delta_step:type_name -> fanout.transfer.v1.DeltaStep
+	96,  // 112: fanout.tree.v1.FollowRequest.member:type_name -> fanout.catalog.v1.Member
+	30,  // 113: fanout.tree.v1.FollowRequest.health:type_name -> fanout.tree.v1.HealthUpdate
+	55,  // 114: fanout.tree.v1.FollowRequest.checksums:type_name -> fanout.tree.v1.Checksums
+	75,  // 115: fanout.tree.v1.Checksums.parts:type_name -> fanout.tree.v1.Checksums.PartsEntry
+	57,  // 116: fanout.tree.v1.FollowResponse.roster:type_name -> fanout.tree.v1.Roster
+	24,  // 117: fanout.tree.v1.Roster.members:type_name -> fanout.tree.v1.ParentMember
+	24,  // 118: fanout.tree.v1.Roster.parents:type_name -> fanout.tree.v1.ParentMember
+	27,  // 119: fanout.tree.v1.Roster.cut_off:type_name -> fanout.tree.v1.CutOff
+	28,  // 120: fanout.tree.v1.Roster.unpublished:type_name -> fanout.tree.v1.Unpublished
+	55,  // 121: fanout.tree.v1.Roster.checksums:type_name -> fanout.tree.v1.Checksums
+	8,   // 122: fanout.tree.v1.Roster.trust:type_name -> fanout.tree.v1.Trust
+	23,  // 123: fanout.tree.v1.Roster.known_parents:type_name -> fanout.tree.v1.GroupAddresses
+	23,  // 124: fanout.tree.v1.Roster.known_fallbacks:type_name -> fanout.tree.v1.GroupAddresses
+	97,  // 125: fanout.tree.v1.ProposeRequest.changes:type_name -> fanout.catalog.v1.Change
+	60,  // 126: fanout.tree.v1.ProposeResponse.results:type_name -> fanout.tree.v1.ChangeResult
+	78,  // 127: fanout.tree.v1.ChangeResult.record:type_name -> fanout.catalog.v1.Record
+	76,  // 128: fanout.tree.v1.IdentifyResponse.founding:type_name -> fanout.tree.v1.IdentifyResponse.FoundingEntry
+	77,  // 129: fanout.tree.v1.IdentifyResponse.raft_addresses:type_name -> fanout.tree.v1.IdentifyResponse.RaftAddressesEntry
+	64,  // 130: fanout.tree.v1.RaftHello.channel:type_name -> fanout.tree.v1.RaftChannel
+	61,  // 131: fanout.tree.v1.RaftHello.identify:type_name -> fanout.tree.v1.IdentifyRequest
+	65,  // 132: fanout.tree.v1.RaftHello.join:type_name -> fanout.tree.v1.JoinRequest
+	96,  // 133: fanout.tree.v1.JoinRequest.member:type_name -> fanout.catalog.v1.Member
+	62,  // 134: fanout.tree.v1.RaftReply.identify:type_name -> fanout.tree.v1.IdentifyResponse
+	66,  // 135: fanout.tree.v1.RaftReply.join:type_name -> fanout.tree.v1.JoinResponse
+	86,  // 136: fanout.tree.v1.RecoveryAnswer.freeze:type_name -> fanout.catalog.v1.Freeze
+	71,  // 137: fanout.tree.v1.RecoveryReport.taken:type_name -> fanout.tree.v1.NewerRef
+	71,  // 138: fanout.tree.v1.RecoveryReport.undecided:type_name -> fanout.tree.v1.NewerRef
+	72,  // 139: fanout.tree.v1.NewerRef.images:type_name -> fanout.tree.v1.ShownImage
+	16,  // 140: fanout.tree.v1.TreeService.Attach:input_type -> fanout.tree.v1.AttachRequest
+	54,  // 141: fanout.tree.v1.TreeService.Follow:input_type -> fanout.tree.v1.FollowRequest
+	58,  // 142: fanout.tree.v1.TreeService.Propose:input_type -> fanout.tree.v1.ProposeRequest
+	11,  // 143: fanout.tree.v1.TreeService.Vouch:input_type -> fanout.tree.v1.VouchRequest
+	9,   // 144: fanout.tree.v1.TreeService.Remind:input_type -> fanout.tree.v1.RemindRequest
+	13,  // 145: fanout.tree.v1.TreeService.Tunnel:input_type -> fanout.tree.v1.TunnelRequest
+	61,  // 146: fanout.tree.v1.TreeService.Identify:input_type -> fanout.tree.v1.IdentifyRequest
+	6,   // 147: fanout.tree.v1.TreeService.GetRecords:input_type -> fanout.tree.v1.GetRecordsRequest
+	4,   // 148: fanout.tree.v1.TreeService.GetTombstones:input_type -> fanout.tree.v1.GetTombstonesRequest
+	2,   // 149: fanout.tree.v1.TreeService.FindRecords:input_type -> fanout.tree.v1.FindRecordsRequest
+	0,   // 150: fanout.tree.v1.TreeService.ReportDown:input_type -> fanout.tree.v1.ReportDownRequest
+	19,  // 151: fanout.tree.v1.TreeService.Attach:output_type -> fanout.tree.v1.AttachResponse
+	56,  // 152: fanout.tree.v1.TreeService.Follow:output_type -> fanout.tree.v1.FollowResponse
+	59,  // 153: fanout.tree.v1.TreeService.Propose:output_type -> fanout.tree.v1.ProposeResponse
+	12,  // 154: fanout.tree.v1.TreeService.Vouch:output_type -> fanout.tree.v1.VouchResponse
+	10,  // 155: fanout.tree.v1.TreeService.Remind:output_type -> fanout.tree.v1.RemindResponse
+	15,  // 156: fanout.tree.v1.TreeService.Tunnel:output_type -> fanout.tree.v1.TunnelResponse
+	62,  // 157: fanout.tree.v1.TreeService.Identify:output_type -> fanout.tree.v1.IdentifyResponse
+	7,   // 158: fanout.tree.v1.TreeService.GetRecords:output_type -> fanout.tree.v1.GetRecordsResponse
+	5,   // 159: fanout.tree.v1.TreeService.GetTombstones:output_type -> fanout.tree.v1.GetTombstonesResponse
+	3,   // 160: fanout.tree.v1.TreeService.FindRecords:output_type -> fanout.tree.v1.FindRecordsResponse
+	1,   // 161: fanout.tree.v1.TreeService.ReportDown:output_type -> fanout.tree.v1.ReportDownResponse
+	151, // [151:162] is the sub-list for method output_type
+	140, // [140:151] is the sub-list for method input_type
+	140, // [140:140] is the sub-list for extension type_name
+	140, // [140:140] is the sub-list for extension extendee
+	0,   // [0:140] is the sub-list for field type_name
 }
 
 func init() { file_fanout_tree_v1_tree_proto_init() }
@@ -7347,27 +7524,28 @@ func file_fanout_tree_v1_tree_proto_init() {
 	if File_fanout_tree_v1_tree_proto != nil {
 		return
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[11].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[13].OneofWrappers = []any{
 		(*TunnelRequest_Hello)(nil),
 		(*TunnelRequest_Data)(nil),
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[14].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[16].OneofWrappers = []any{
 		(*AttachRequest_Hello)(nil),
 		(*AttachRequest_Ack)(nil),
 		(*AttachRequest_Health)(nil),
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[15].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[17].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[17].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[19].OneofWrappers = []any{
 		(*AttachResponse_Redirect)(nil),
 		(*AttachResponse_Welcome)(nil),
 		(*AttachResponse_Records)(nil),
 		(*AttachResponse_Heartbeat)(nil),
 		(*AttachResponse_Parents)(nil),
 	}
-	file_fanout_tree_v1_tree_proto_msgTypes[23].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[29].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[60].OneofWrappers = []any{}
-	file_fanout_tree_v1_tree_proto_msgTypes[61].OneofWrappers = []any{
+	file_fanout_tree_v1_tree_proto_msgTypes[25].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[31].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[35].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[62].OneofWrappers = []any{}
+	file_fanout_tree_v1_tree_proto_msgTypes[63].OneofWrappers = []any{
 		(*RaftHello_Channel)(nil),
 		(*RaftHello_Identify)(nil),
 		(*RaftHello_Join)(nil),
@@ -7378,7 +7556,7 @@ func file_fanout_tree_v1_tree_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fanout_tree_v1_tree_proto_rawDesc), len(file_fanout_tree_v1_tree_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   76,
+			NumMessages:   78,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

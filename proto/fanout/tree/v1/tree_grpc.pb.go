@@ -31,6 +31,7 @@ const (
 	TreeService_Identify_FullMethodName      = "/fanout.tree.v1.TreeService/Identify"
 	TreeService_GetRecords_FullMethodName    = "/fanout.tree.v1.TreeService/GetRecords"
 	TreeService_GetTombstones_FullMethodName = "/fanout.tree.v1.TreeService/GetTombstones"
+	TreeService_FindRecords_FullMethodName   = "/fanout.tree.v1.TreeService/FindRecords"
 	TreeService_ReportDown_FullMethodName    = "/fanout.tree.v1.TreeService/ReportDown"
 )
 
@@ -77,6 +78,8 @@ type TreeServiceClient interface {
 	// GetTombstones asks headquarters whether refs are deleted. A site calls it at a parent for tags that it has
 	// delivered and whose records are gone. Any member answers, or passes the question on to its own parents.
 	GetTombstones(ctx context.Context, in *GetTombstonesRequest, opts ...grpc.CallOption) (*GetTombstonesResponse, error)
+	// FindRecords looks up what a client has asked of a site with a partial catalog. Any member calls it at a parent.
+	FindRecords(ctx context.Context, in *FindRecordsRequest, opts ...grpc.CallOption) (*FindRecordsResponse, error)
 	// ReportDown says why the agent of a site takes no part in its group. That agent calls it at the other members and
 	// at its parents, again and again. Any member relays the call to its leader. UNAVAILABLE: the leader does not count
 	// the site as unreachable yet.
@@ -190,6 +193,16 @@ func (c *treeServiceClient) GetTombstones(ctx context.Context, in *GetTombstones
 	return out, nil
 }
 
+func (c *treeServiceClient) FindRecords(ctx context.Context, in *FindRecordsRequest, opts ...grpc.CallOption) (*FindRecordsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FindRecordsResponse)
+	err := c.cc.Invoke(ctx, TreeService_FindRecords_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *treeServiceClient) ReportDown(ctx context.Context, in *ReportDownRequest, opts ...grpc.CallOption) (*ReportDownResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReportDownResponse)
@@ -243,6 +256,8 @@ type TreeServiceServer interface {
 	// GetTombstones asks headquarters whether refs are deleted. A site calls it at a parent for tags that it has
 	// delivered and whose records are gone. Any member answers, or passes the question on to its own parents.
 	GetTombstones(context.Context, *GetTombstonesRequest) (*GetTombstonesResponse, error)
+	// FindRecords looks up what a client has asked of a site with a partial catalog. Any member calls it at a parent.
+	FindRecords(context.Context, *FindRecordsRequest) (*FindRecordsResponse, error)
 	// ReportDown says why the agent of a site takes no part in its group. That agent calls it at the other members and
 	// at its parents, again and again. Any member relays the call to its leader. UNAVAILABLE: the leader does not count
 	// the site as unreachable yet.
@@ -283,6 +298,9 @@ func (UnimplementedTreeServiceServer) GetRecords(context.Context, *GetRecordsReq
 }
 func (UnimplementedTreeServiceServer) GetTombstones(context.Context, *GetTombstonesRequest) (*GetTombstonesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetTombstones not implemented")
+}
+func (UnimplementedTreeServiceServer) FindRecords(context.Context, *FindRecordsRequest) (*FindRecordsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FindRecords not implemented")
 }
 func (UnimplementedTreeServiceServer) ReportDown(context.Context, *ReportDownRequest) (*ReportDownResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportDown not implemented")
@@ -437,6 +455,24 @@ func _TreeService_GetTombstones_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _TreeService_FindRecords_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FindRecordsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TreeServiceServer).FindRecords(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: TreeService_FindRecords_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TreeServiceServer).FindRecords(ctx, req.(*FindRecordsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _TreeService_ReportDown_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReportDownRequest)
 	if err := dec(in); err != nil {
@@ -485,6 +521,10 @@ var TreeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetTombstones",
 			Handler:    _TreeService_GetTombstones_Handler,
+		},
+		{
+			MethodName: "FindRecords",
+			Handler:    _TreeService_FindRecords_Handler,
 		},
 		{
 			MethodName: "ReportDown",

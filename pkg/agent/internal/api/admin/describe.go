@@ -218,6 +218,9 @@ func (s *StatusHandlers) describeGroup(d *adminv1.DescribeResponse, view tree.He
 			noteParents(d, h)
 			describeValues(d, h, s.Node.Catalog().GroupConfigs())
 			describeFallback(d, h, s.Node.Catalog().GroupConfigs())
+			if on, document := groupconfig.OnDemand(s.Node.Catalog().GroupConfigs(), h.GetGroup()); document != "" {
+				d.Values = append(d.Values, &adminv1.GroupValue{Key: "onDemand", Value: strconv.FormatBool(on), Document: document})
+			}
 		}
 	}
 	if d.GetName() == s.Config.Group {

@@ -24,6 +24,7 @@ func (s *CatalogHandlers) GroupConfigs(context.Context, *adminv1.GroupConfigsReq
 // previewGroupConfigs adds the warnings and the effects of some documents to a change.
 func (s *SettingsHandlers) previewGroupConfigs(ctx context.Context, c *settingsChange, all *catalogv1.GroupConfigs) {
 	c.warn(faults.FabricOf(c.draft.Result(), s.Config.Group).GroupConfigs(all)...)
+	c.warn(faults.OnDemand(all, s.Node.Health().Sites)...)
 	effects, skipped := desired.Effects(c.before, all, func(r *catalogv1.Record) (blobs []*catalogv1.Descriptor) {
 		for _, t := range catalog.Content(r) {
 			blobs = append(blobs, s.Content.Survey(ctx, r.GetRepository(), t.Descriptor).Blobs...)

@@ -76,6 +76,7 @@ type Deliverer struct {
 func (dr *Deliverer) Deliver(ctx context.Context, wanted *catalogv1.Record, observed string) error {
 	m := dr.newMove(wanted, observed, dr.Env.Now())
 	if m.d != nil {
+		m.d.alone = true
 		m.d.inOrder = dr.Config.Registry.Type != "embedded" // that has no retention rules
 	}
 	return dr.Refs.WhileKept(ctx, wanted, false, func(ctx context.Context) error {

@@ -39,6 +39,7 @@ type delivery struct {
 	observed    string        // the digest that the tag showed before
 	holdOnly    bool          // put the target under a hold, and leave the tag as it is
 	recheckHold bool          // ask the registry whether the hold exists
+	alone       bool          // the tag moves by itself, and not in a set
 	inOrder     bool          // the tag waits for older ones
 	signs       []catalog.Ref // the refs that wait for this delivery, since it restores their signature
 	prove       bool          // the tag moves only if the registry serves the image: see needsProof

@@ -38,7 +38,7 @@ func (d *delivery) holdArrived(ctx context.Context) {
 // for older ones, it instead shortens that wait to holdDelay, so that the next attempt holds it.
 func (d *delivery) holdAfter(ctx context.Context, err error) {
 	if w, ok := errors.AsType[*refs.Wait](err); ok && w.For == queue.OlderTags {
-		if w.After > 0 { // it waits only for seconds
+		if w.After > 0 { // it waits for far less than a registry keeps blobs
 			return
 		}
 		held, _ := d.site.Registry.HasHold(d.ref.Repository, d.wanted.GetTarget().GetDigest())

@@ -27,7 +27,7 @@ const (
 	Link
 	// Member means that another member may have delivered the ref to a shared storage.
 	Member
-	// OlderTags means that the older tags of the repository have been put.
+	// OlderTags means that the older tags of the repository have been put, or the images before a chart.
 	OlderTags
 	// Set means that the tags that move together with this one can move, or have moved it.
 	Set

@@ -127,6 +127,11 @@ func (srv *Server) waitForRevision(
 	for {
 		snap := srv.Node.Catalog()
 		rec, ok := snap.Get(ref)
+		wasShed := !ok && snap.Position().GetRevision() >= revision
+		if wasShed && srv.OnDemand != nil { // another member may fetch it on demand
+			rec, _ = srv.OnDemand.Record(ctx, ref)
+			ok = rec != nil
+		}
 		if ok && rec.GetRevision() >= revision {
 			return snap, rec
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
 	"github.com/fanout-io/fanout/internal/registry"
@@ -21,11 +22,20 @@ import (
 // read them too.
 type Sites struct {
 	*Neighbors
-	Local   *Local
-	Refs    *refs.Table
-	Fetcher *transfer.Fetcher // its owner must run it
+	Local    *Local
+	Refs     *refs.Table
+	Fetcher  *transfer.Fetcher // its owner must run it
+	OnDemand OnDemand          // may be nil
 
 	asking wait.Locks // for manifests that others are asked for, by digest
+}
+
+// OnDemand knows the images that clients pull although the group does not keep them.
+type OnDemand interface {
+	// Rank returns the rank of a ref, if it is being pulled.
+	Rank(catalog.Ref) (transfer.Rank, bool)
+	// Record returns a record that a partial catalog lacks, or nil.
+	Record(context.Context, catalog.Ref) (*catalogv1.Record, error)
 }
 
 // NewSites returns the source for a site's neighbors. It completes cfg with the spool and the neighbors.
@@ -40,7 +50,13 @@ func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherCon
 
 // rank returns the rank of the ref for which content is requested.
 func (x *Sites) rank(req transfer.Request) transfer.Rank {
-	return x.Refs.Rank(catalog.Ref{Repository: req.Repository, Tag: req.Tag})
+	ref := catalog.Ref{Repository: req.Repository, Tag: req.Tag}
+	if x.OnDemand != nil {
+		if rank, isPulled := x.OnDemand.Rank(ref); isPulled {
+			return rank
+		}
+	}
+	return x.Refs.Rank(ref)
 }
 
 // Manifest implements Source.

@@ -45,6 +45,9 @@ type Node interface {
 
 // Collector does the work of this package at one site.
 type Collector struct {
+	// OnDemand returns the records of the images that the site serves beyond its catalog. It may be nil.
+	OnDemand func() []*catalogv1.Record
+
 	Config   *config.Config
 	Node     Node
 	Desired  *desired.View

@@ -7,6 +7,8 @@ import (
 	"hash/maphash"
 	"slices"
 
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
@@ -53,6 +55,11 @@ func (c *Collector) tidy(ctx context.Context) error {
 	if err := used.addRecords(ctx, now, known); err != nil {
 		return err
 	}
+	if c.OnDemand != nil {
+		for _, rec := range c.OnDemand() {
+			used.addRecord(rec)
+		}
+	}
 	return c.Store.DropManifests(used.has)
 }
 
@@ -77,12 +84,16 @@ func (u usage) addRecords(ctx context.Context, snap *catalog.Snapshot, after uin
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		u.add(rec.GetHistory()...)
-		for _, root := range desired.Roots(rec) {
-			u.add(root.GetDigest())
-		}
+		u.addRecord(rec)
 	}
 	return nil
+}
+
+func (u usage) addRecord(rec *catalogv1.Record) {
+	u.add(rec.GetHistory()...)
+	for _, root := range desired.Roots(rec) {
+		u.add(root.GetDigest())
+	}
 }
 
 // add adds manifests with everything under them.

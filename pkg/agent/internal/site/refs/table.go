@@ -84,6 +84,7 @@ type Table struct {
 	moved     []*position           // see demoteEarlierBuilds
 	receiving bool                  // see ExpectOlder
 	opened    time.Time
+	charts    map[catalog.Ref]map[catalog.Ref]bool // by the image for which they wait: see charts.go
 
 	repairs  uint64           // the number of the last repair
 	revision uint64           // see Reached
@@ -129,7 +130,7 @@ func Open(deps Deps) (*Table, error) {
 	t := &Table{
 		deps: deps, Written: wait.NewNotifier(), OldChanged: wait.NewNotifier(), order: newOrder(), opened: deps.Env.Now(),
 		entries: map[catalog.Ref]*entry{}, pending: newPendingRefs(), pushes: map[catalog.Ref]*entry{},
-		shortages: map[string]Shortage{}, deliveries: map[catalog.Ref]*running{},
+		shortages: map[string]Shortage{}, deliveries: map[catalog.Ref]*running{}, charts: map[catalog.Ref]map[catalog.Ref]bool{},
 	}
 	bounded := func(drop func(*entry)) lru.Cache[catalog.Ref, struct{}] {
 		return lru.NewUnlocked(maxNotes, func(ref catalog.Ref, _ struct{}) { t.editLocked(ref, drop) })
@@ -196,6 +197,7 @@ func (t *Table) editLocked(ref catalog.Ref, change func(*entry)) {
 	if was.pending != nil && e.pending == nil { // another worker may have done it
 		t.deps.Queue.WakeKey(queue.OlderTags|queue.Set|queue.Space, queue.KeyOf(ref))
 	}
+	t.wakeCharts(ref)
 	if was.pending.GetRefused() && !e.pending.GetRefused() {
 		t.endShortage(ref)
 	}

@@ -57,6 +57,10 @@ func (d *Disk) reclaimFor(ctx context.Context, c *Claim, try func() int64, waite
 		r.Garbage = 0
 	}
 	s, missing := choose(lack, idle, r)
+	pullsMatter := s.removesImages() || missing > 0 && missing <= busy+d.claimed.Load()
+	if pullsMatter && d.endPulls() {
+		return false, &causes.NoRoomError{Lacks: lack, InTransit: true}
+	}
 	if missing > 0 && d.preempt(c, missing, busy) {
 		if lack = try(); lack <= 0 {
 			return false, nil
@@ -214,3 +218,6 @@ func (d *Disk) Rescue(ctx context.Context) {
 		d.Logger.Debug("not all space was reclaimed", "error", err)
 	}
 }
+
+// endPulls reports whether it has ended pulls on demand that use the registry's disk.
+func (d *Disk) endPulls() bool { return d.EndPulls != nil && d.registryOnDataDisk() && d.EndPulls() }

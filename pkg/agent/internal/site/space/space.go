@@ -62,6 +62,8 @@ type Disk struct {
 	Resumable func(repo, id string) bool
 	// LogError returns why the raft log can't be written, or nil.
 	LogError func() error
+	// EndPulls ends the pulls on demand, whose blobs can then leave the spool. It reports whether there were any. It may be nil.
+	EndPulls func() bool
 	// Short wakes Run when a claim has left little space.
 	Short wait.Notifier
 

@@ -44,6 +44,7 @@ func (o *Overview) Tree(top string) *adminv1.TreeResponse {
 		}
 		out := o.TreeGroup(g, sites[path], head)
 		out.NoFallback = o.lacksFallback(g)
+		o.addMisses(out, sites[path])
 		if path == o.Config.Group && o.Config.Headquarters() {
 			out.MixedProjects, out.LostTags = mixedProjects(sites[path]), lostTags(o.Node.Catalog())
 		}

@@ -1,0 +1,175 @@
+package ondemand
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+// content is a manifest or a blob that a client may get.
+type content struct {
+	record, shown *catalogv1.Record // as the catalog has it, and as this group would show it
+	request       transfer.Request
+	imageBytes    int64
+}
+
+// permit returns a record as this group would show it, if a client may get its image on demand now.
+func (s *Site) permit(record *catalogv1.Record) (shown *catalogv1.Record, _ error) {
+	snap, ref, now := s.Node.Catalog(), catalog.RefOf(record), s.Env.Now()
+	shown = s.Desired.Project(record)
+	_, listed := snap.Get(ref)
+	isGone := catalog.Tombstone(record) || catalog.Optional(shown) || snap.Purged(ref.Repository, shown.GetTarget().GetDigest())
+	switch {
+	case !s.serves(ref.Repository), isGone:
+		return nil, registry.ErrNotFound
+	case listed && s.Desired.KeepsIn(snap, ref): // its delivery moves it, together with the other tags of its rollout
+		return nil, registry.ErrNotFound
+	case shown.GetDeleted():
+		return nil, s.refuse("the tag is waiting for its wave of a rollout at %s, or is not promoted yet")
+	case record.GetRevision() > snap.Position().GetRevision(): // the group may keep it
+		return nil, s.refuse("the image is on its way to %s")
+	case desired.IsNewerThanFreeze(snap, snap.Freezes(now), record, now):
+		return nil, s.refuse("%s is frozen, and the image was published or changed after the freeze began")
+	case s.Node.CheckRecord(record) != nil:
+		return nil, s.refuse("%s can't verify that headquarters has published the image")
+	}
+	return shown, nil
+}
+
+// find returns what a tag or a digest stands for, and notes its record.
+func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool) (content, error) {
+	if !s.serves(repo) {
+		return content{}, registry.ErrNotFound
+	}
+	if !catalog.ValidDigest(reference) {
+		record, err := s.Record(ctx, catalog.Ref{Repository: repo, Tag: reference})
+		if record == nil {
+			return content{}, cmp.Or(err, registry.ErrNotFound)
+		}
+		return s.findUnder(ctx, record, catalog.ShownBy(record, s.Config.Group), isManifest)
+	}
+
+	for _, record := range s.Noted() {
+		if record.GetRepository() != repo || !s.isKnownPart(ctx, record, reference) {
+			continue
+		}
+		if isManifest { // a pull begins with that, so its blobs need no question
+			record, _ = s.Record(ctx, catalog.RefOf(record))
+		}
+		if found, err := s.findUnder(ctx, record, reference, isManifest); err == nil {
+			return found, nil
+		}
+	}
+	records, refusal := s.ask(ctx, name{repo, reference})
+	for _, record := range records {
+		found, err := s.findUnder(ctx, record, reference, isManifest)
+		if err == nil {
+			return found, nil
+		}
+		refusal = cmp.Or(refusal, err)
+	}
+	return content{}, cmp.Or(refusal, registry.ErrNotFound)
+}
+
+// findUnder is find for a digest under one record, which may be nil.
+func (s *Site) findUnder(ctx context.Context, record *catalogv1.Record, digest string, isManifest bool) (content, error) {
+	if record == nil {
+		return content{}, registry.ErrNotFound
+	}
+	record = s.newest(record)
+	shown, err := s.permit(record)
+	if err != nil {
+		return content{}, err
+	}
+	for _, root := range desired.Roots(shown) {
+		img, err := s.imageOf(ctx, shown, root, s.readManifest)
+		if err != nil {
+			return content{}, s.explain(err)
+		}
+		if p, has := img.parts[digest]; has && p.isManifest == isManifest {
+			s.keepNote(record)
+			request := requestFor(shown, root.GetDigest(), digest)
+			request.Size = p.size
+			return content{record: record, shown: shown, request: request, imageBytes: img.bytes}, nil
+		}
+	}
+	return content{}, registry.ErrNotFound
+}
+
+// isKnownPart reports whether the manifests at this site show that a digest lies under a record.
+func (s *Site) isKnownPart(ctx context.Context, record *catalogv1.Record, digest string) bool {
+	cached := func(_ context.Context, req transfer.Request) (registry.Manifest, error) {
+		m, err := s.Content.Local.Store.PeekManifest(req.Digest)
+		return registry.Manifest(m), err
+	}
+	shown := s.Desired.Project(record)
+	return slices.ContainsFunc(desired.Roots(shown), func(root *catalogv1.Descriptor) bool {
+		img, _ := s.imageOf(ctx, shown, root, cached)
+		_, has := img.parts[digest]
+		return has
+	})
+}
+
+// stillPermits returns an error if some content has been purged, rolled back or deleted since it was found.
+func (s *Site) stillPermits(c content) error {
+	shown, err := s.permit(s.newest(c.record))
+	if err != nil || catalog.TagDigest(shown) != catalog.TagDigest(c.shown) {
+		return s.refuse("%s no longer serves this image on demand")
+	}
+	return nil
+}
+
+// image is what lies under a root, for the platforms that the site subscribes to.
+type image struct {
+	parts map[string]part // by digest
+	bytes int64
+}
+
+type part struct {
+	isManifest bool
+	size       int64 // of a blob
+}
+
+func (s *Site) imageOf(
+	ctx context.Context, shown *catalogv1.Record, root *catalogv1.Descriptor,
+	read func(context.Context, transfer.Request) (registry.Manifest, error),
+) (image, error) {
+	if img, known := s.images.Get(root.GetDigest()); known {
+		return img, nil
+	}
+	closure, err := s.Desired.Platforms.Survey(ctx, func(ctx context.Context, digest string) (registry.Manifest, error) {
+		return read(ctx, requestFor(shown, root.GetDigest(), digest))
+	}, root)
+	if err != nil {
+		return image{}, err
+	}
+	img := image{parts: map[string]part{}}
+	for _, b := range slices.Concat(closure.Blobs, closure.Foreign) {
+		img.parts[b.GetDigest()] = part{size: b.GetSize()}
+		img.bytes += b.GetSize()
+	}
+	for _, m := range closure.Manifests {
+		img.parts[m.Digest] = part{isManifest: true}
+	}
+	s.images.Add(root.GetDigest(), img)
+	return img, nil
+}
+
+// readManifest returns a manifest from the cache, or from other sites.
+func (s *Site) readManifest(ctx context.Context, req transfer.Request) (registry.Manifest, error) {
+	m, err := s.Content.ManifestFromPeers(ctx, req.Purpose(), req.Digest)
+	return registry.Manifest(m), err
+}
+
+func requestFor(shown *catalogv1.Record, root, digest string) transfer.Request {
+	return transfer.Request{
+		Repository: shown.GetRepository(), Tag: shown.GetTag(), Revision: shown.GetRevision(), Root: root, Digest: digest,
+	}
+}

@@ -1,0 +1,112 @@
+package ondemand
+
+import (
+	"encoding/json"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/lru"
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// notePrefix begins the key of a note in the store. Older versions ignore such keys.
+const notePrefix = "on-demand/"
+
+// note is the last known record of a ref that was served on demand.
+type note struct {
+	// Epoch and Revision are the position of the catalog at which the record was current.
+	Epoch    string `json:"epoch"`
+	Revision uint64 `json:"revision"`
+	Encoded  []byte `json:"record"`
+
+	record *catalogv1.Record
+}
+
+type notes struct {
+	mu    sync.Mutex
+	byRef lru.Cache[catalog.Ref, note]
+}
+
+// loadNotes reads the notes from the store. One that is lost costs only a question to the parent.
+func (s *Site) loadNotes() {
+	s.notes.byRef = lru.NewUnlocked(maxRemembered, func(ref catalog.Ref, _ note) { s.storeNote(ref, nil) })
+	stored, _ := s.Content.Local.Store.Values(notePrefix)
+	for _, value := range stored {
+		n := note{record: &catalogv1.Record{}}
+		if json.Unmarshal(value, &n) == nil && proto.Unmarshal(n.Encoded, n.record) == nil {
+			s.notes.byRef.Add(catalog.RefOf(n.record), n)
+		}
+	}
+}
+
+// storeNote writes a note, or deletes it if the value is nil.
+func (s *Site) storeNote(ref catalog.Ref, value []byte) {
+	if err := s.Content.Local.Store.PutValue(notePrefix+ref.String(), value); err != nil {
+		s.Logger.Debug("the record of an image on demand is not stored", "ref", ref.String(), "error", err)
+	}
+}
+
+// keepNote notes a record, unless a later one is noted.
+func (s *Site) keepNote(record *catalogv1.Record) {
+	s.notes.mu.Lock()
+	defer s.notes.mu.Unlock()
+	ref, position := catalog.RefOf(record), s.Node.Catalog().Position()
+	old, _ := s.notes.byRef.Get(ref)
+	if old.record.GetRevision() > record.GetRevision() || proto.Equal(old.record, record) {
+		return
+	}
+	n := note{Epoch: position.GetEpoch(), Revision: position.GetRevision(), record: record}
+	n.Encoded, _ = proto.Marshal(record) // it was decoded before
+	value, _ := json.Marshal(n)
+	s.notes.byRef.Add(ref, n)
+	s.storeNote(ref, value)
+}
+
+func (s *Site) dropNote(ref catalog.Ref) {
+	s.notes.mu.Lock()
+	defer s.notes.mu.Unlock()
+	s.notes.byRef.Remove(ref)
+}
+
+// notedRecord returns the record in the note of a ref, or nil.
+func (s *Site) notedRecord(ref catalog.Ref) *catalogv1.Record {
+	s.notes.mu.Lock()
+	defer s.notes.mu.Unlock()
+	n, _ := s.notes.byRef.Peek(ref)
+	return n.record
+}
+
+func (s *Site) allNotes() []note {
+	s.notes.mu.Lock()
+	defer s.notes.mu.Unlock()
+	return s.notes.byRef.Values()
+}
+
+// Noted returns the records of the images that were served on demand. Their manifests should stay in the cache.
+func (s *Site) Noted() (records []*catalogv1.Record) {
+	for _, n := range s.allNotes() {
+		records = append(records, n.record)
+	}
+	return records
+}
+
+// followCatalog gives each note the changes of its ref before the catalog sheds them. It drops the notes whose changes
+// it may have missed.
+func (s *Site) followCatalog() {
+	all := s.allNotes()
+	snap := s.Node.Catalog()
+	for _, n := range all {
+		ref := catalog.RefOf(n.record)
+		record, listed := snap.Get(ref)
+		mayHaveChanged := !listed && (snap.Partial() == nil || n.Revision < snap.ResyncedAt())
+		switch {
+		case n.Epoch != snap.Position().GetEpoch(), mayHaveChanged:
+			s.dropNote(ref)
+		case record.GetRevision() > n.record.GetRevision():
+			s.keepNote(record)
+		}
+	}
+}

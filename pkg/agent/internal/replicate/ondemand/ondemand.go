@@ -1,0 +1,234 @@
+// Package ondemand answers the pulls of images that an embedded registry lacks. It fetches those that the group leaves
+// out, and counts the others. DESIGN.md has the model.
+package ondemand
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/lru"
+	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/registry/oci"
+	"github.com/fanout-io/fanout/internal/rules/groupconfig"
+	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/space"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/config"
+	"github.com/fanout-io/fanout/pkg/transfer"
+)
+
+const (
+	// maxRemembered bounds each of the notes, the answers of the parent and the misses.
+	maxRemembered = 1000
+	// maxImages bounds the images whose parts are in memory.
+	maxImages = 256
+	// findTime bounds the search for an image and its manifests. containerd waits 30 seconds for an answer.
+	findTime = 15 * time.Second
+)
+
+// Deps is what a Site needs.
+type Deps struct {
+	Config  *config.Config
+	Env     *env.Env
+	Node    *member.Member
+	Desired *desired.View
+	Names   *naming.Names
+	Content *source.Server
+	Disk    *space.Disk
+	Report  wait.Notifier // set when Misses has more
+	Logger  *slog.Logger
+}
+
+// Site answers the pulls for which the embedded registry has no content. It implements registry.Missing, and is safe for
+// concurrent use.
+type Site struct {
+	Deps
+	notes   notes
+	answers answers
+	images  lru.Cache[string, image] // by root
+	fetches fetches
+	misses  misses
+}
+
+// New returns a site. It serves nothing until Run is called.
+func New(deps Deps) *Site {
+	s := &Site{
+		Deps: deps, answers: newAnswers(), images: lru.New[string, image](maxImages),
+		fetches: fetches{byDigest: map[string]*fetch{}},
+		misses:  misses{counts: lru.NewUnlocked[name, count](maxRemembered, nil), reported: map[name]time.Time{}},
+	}
+	s.loadNotes()
+	return s
+}
+
+// Run keeps the notes current, and runs the fetches, until ctx ends. The catalog must have been replayed.
+func (s *Site) Run(ctx context.Context) {
+	changed, stop := s.Node.Watch()
+	defer stop()
+	s.followCatalog()
+	s.fetches.start(ctx)
+	defer s.fetches.wait()
+	for on := false; ; {
+		s.followCatalog()
+		if s.On() != on {
+			on = !on
+			s.Report.Set()
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		}
+	}
+}
+
+// On reports whether this site fetches on demand.
+func (s *Site) On() bool {
+	on, _ := groupconfig.OnDemand(s.Node.Catalog().GroupConfigs(), s.Config.Group)
+	return on && s.Config.Registry.Type == "embedded"
+}
+
+// serves reports whether the site fetches the images of a repository on demand now.
+func (s *Site) serves(repo string) bool {
+	snap := s.Node.Catalog()
+	leavesOut := snap.Keep() > 0 || snap.KeepRule() != nil
+	isSubscribed := desired.IsComplete(snap) && catalog.MatchScope(snap.Demand(), repo)
+	return leavesOut && isSubscribed && s.On()
+}
+
+// refuse returns a reason for a client, with the site's name in place of %s. The client may be anonymous, so the texts are fixed.
+func (s *Site) refuse(format string) *registry.Miss {
+	return &registry.Miss{Reason: fmt.Sprintf(format, "fanout site "+s.Config.Site)}
+}
+
+// postpone is refuse for something that a later attempt may get.
+func (s *Site) postpone(format string) *registry.Miss {
+	miss := s.refuse(format)
+	miss.Temporary = true
+	return miss
+}
+
+// explain turns the error of a question or a transfer into a reason.
+func (s *Site) explain(err error) *registry.Miss {
+	if miss, ok := errors.AsType[*registry.Miss](err); ok {
+		return miss
+	}
+	s.Logger.Debug("a pull on demand has failed", "error", err)
+	_, stopped := transfer.StopOf(err)
+	switch {
+	case stopped:
+		return s.postpone("%s can't fetch the image now, because a budget has stopped its link")
+	case transfer.SpoolTooSmall(err):
+		return s.postpone(noRoom)
+	case s.Node.Roster().CutOff != nil, s.isDetached():
+		return s.postpone(linkDown)
+	}
+	return s.postpone("%s can't fetch the image now, because the sites above it do not send it")
+}
+
+const (
+	linkDown = "%s does not have the image, and its link to headquarters is down"
+	noRoom   = "%s lacks the space to fetch the image on demand; see limits.spool and its disk"
+)
+
+func (s *Site) isDetached() bool { return s.Node.Roster().Parent == "" }
+
+// Manifest implements registry.Missing.
+func (s *Site) Manifest(ctx context.Context, nameHere, reference string) (registry.Manifest, error) {
+	repo, known := s.Names.CatalogName(nameHere)
+	if !known || !s.fetches.started() {
+		return registry.Manifest{}, registry.ErrNotFound
+	}
+	ctx, cancel := context.WithTimeout(ctx, findTime)
+	defer cancel()
+	if oci.IsDigestTag(reference) {
+		return s.attachment(ctx, repo, reference)
+	}
+	m, err := s.manifest(ctx, repo, reference)
+	if err != nil {
+		s.countMiss(name{repo, reference})
+	}
+	return m, err
+}
+
+func (s *Site) manifest(ctx context.Context, repo, reference string) (registry.Manifest, error) {
+	found, err := s.find(ctx, repo, reference, true)
+	if err != nil {
+		return registry.Manifest{}, err
+	}
+	m, err := s.readManifest(ctx, found.request)
+	if err != nil {
+		return m, s.explain(err)
+	}
+	parsed, _ := registry.ParseManifest(m) // find has read it
+	if !s.fits(ctx, repo, parsed.Blobs) {
+		return m, s.postpone(noRoom)
+	}
+	return m, nil
+}
+
+// attachment returns a signature in cosign's tags, or the index under the fallback tag for referrers. Clients try these
+// for every image, and must get a plain "not found" for a kept one, also while the link is down.
+func (s *Site) attachment(ctx context.Context, repo, tag string) (registry.Manifest, error) {
+	referred, isIndex := oci.IsFallbackTag(tag)
+	subject := cmp.Or(referred, catalog.SignedDigest(tag))
+	if subject == "" || !s.serves(repo) || s.isKept(repo, subject) {
+		return registry.Manifest{}, registry.ErrNotFound
+	}
+	found, err := s.find(ctx, repo, subject, true)
+	if err != nil {
+		return registry.Manifest{}, registry.ErrNotFound
+	}
+	if !isIndex {
+		return s.manifest(ctx, repo, tag)
+	}
+	var referrers []registry.Manifest
+	for _, d := range found.shown.GetReferrers() {
+		m, err := s.readManifest(ctx, requestFor(found.shown, d.GetDigest(), d.GetDigest()))
+		if err != nil {
+			return m, s.explain(err)
+		}
+		referrers = append(referrers, m)
+	}
+	return registry.ReferrersIndex(subject, referrers)
+}
+
+// isKept reports whether the group keeps a record that has an image, also as a staged one.
+func (s *Site) isKept(repo, digest string) bool {
+	return slices.ContainsFunc(slices.Collect(s.Node.Catalog().Repository(repo)), func(rec *catalogv1.Record) bool {
+		return desired.HasContent(rec, digest) && s.Desired.Keeps(catalog.RefOf(rec))
+	})
+}
+
+// Blob implements registry.Missing.
+func (s *Site) Blob(ctx context.Context, nameHere, digest string) (io.ReadSeekCloser, error) {
+	repo, known := s.Names.CatalogName(nameHere)
+	if !known || !s.fetches.started() {
+		return nil, registry.ErrNotFound
+	}
+	finding, cancel := context.WithTimeout(ctx, findTime)
+	defer cancel()
+	found, err := s.find(finding, repo, digest, false)
+	if err != nil {
+		return nil, err
+	}
+	blob, err := s.open(ctx, found)
+	if err != nil {
+		s.countMiss(name{repo, found.shown.GetTag()})
+		return nil, s.explain(err)
+	}
+	return blob, nil
+}

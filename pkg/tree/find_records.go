@@ -1,0 +1,114 @@
+package tree
+
+import (
+	"bytes"
+	"context"
+	"slices"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/transport/known"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree/internal/message"
+)
+
+const (
+	// maxFound bounds the records that a search for a digest returns.
+	maxFound = 4
+	// maxSearched bounds the images whose manifests it reads. The digest of an image itself is found among any number.
+	maxSearched = 1000
+)
+
+// FindRecords returns the record of a tag, or a few records whose images for this group probably have a digest. A group
+// with a partial catalog asks a parent, and checks the signatures.
+func (n *Node) FindRecords(ctx context.Context, repository, reference string) ([]*catalogv1.Record, error) {
+	snap := n.Catalog()
+	if snap.Partial() == nil {
+		return n.searchRecords(snap, n.cfg.Group, repository, reference), nil
+	}
+	req := &treev1.FindRecordsRequest{
+		Group: n.cfg.Group, Site: n.cfg.Site, Epoch: snap.Position().GetEpoch(), Revision: snap.Position().GetRevision(),
+		Repository: repository, Reference: reference,
+	}
+	return known.Ask(ctx, n.Above().InOrder(), func(ctx context.Context, addr string) ([]*catalogv1.Record, error) {
+		conn, err := n.cfg.Dial(ctx, addr)
+		if err != nil {
+			return nil, err
+		}
+		resp, err := treev1.NewTreeServiceClient(conn).FindRecords(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		records := resp.GetRecords()[:min(len(resp.GetRecords()), maxFound)]
+		for _, rec := range records {
+			isAsked := rec.GetRepository() == repository && (rec.GetTag() == reference || catalog.ValidDigest(reference))
+			if !isAsked {
+				return nil, message.Errorf("the record of another image")
+			}
+			if err := n.CheckRecord(rec); err != nil {
+				return nil, err
+			}
+		}
+		return records, nil
+	})
+}
+
+// FindRecords implements the tree service.
+func (s *service) FindRecords(ctx context.Context, req *treev1.FindRecordsRequest) (*treev1.FindRecordsResponse, error) {
+	n, snap := s.n, s.n.Catalog()
+	if !message.ValidText(req.GetGroup(), req.GetSite(), req.GetEpoch(), req.GetRepository(), req.GetReference()) {
+		return nil, toStatus(message.Errorf("a search for records"))
+	}
+	demand, err := n.demandOfCaller(ctx, snap, req)
+	if err != nil {
+		return nil, toStatus(err)
+	}
+	isComplete := snap.Partial() == nil && snap.Resyncing() == ""
+	if !isComplete || snap.Position().GetRevision() < req.GetRevision() {
+		return nil, toStatus(refused("%s does not have revision %d yet", n.cfg.Site, req.GetRevision()))
+	}
+	var records []*catalogv1.Record
+	if catalog.MatchScope(demand, req.GetRepository()) {
+		for _, rec := range n.searchRecords(snap, req.GetGroup(), req.GetRepository(), req.GetReference()) {
+			records = append(records, catalog.Within(rec, req.GetGroup()))
+		}
+	}
+	return &treev1.FindRecordsResponse{Records: n.trust.signRecords(records, req.GetGroup(), snap)}, nil
+}
+
+// searchRecords is FindRecords in a complete catalog.
+func (n *Node) searchRecords(snap *catalog.Snapshot, group, repository, reference string) (found []*catalogv1.Record) {
+	if !catalog.ValidDigest(reference) {
+		if rec, ok := snap.Get(catalog.Ref{Repository: repository, Tag: reference}); ok {
+			found = append(found, rec)
+		}
+		return found
+	}
+	var others []*catalogv1.Record
+	for rec := range snap.Repository(repository) {
+		switch shown := catalog.Project(rec, group); {
+		case shown.GetDeleted(), catalog.Optional(shown):
+		case shown.GetTarget().GetDigest() == reference:
+			found = append(found, rec)
+		default:
+			others = append(others, rec)
+		}
+	}
+	if len(found) > 0 || n.cfg.Manifests == nil {
+		return found[:min(len(found), maxFound)]
+	}
+
+	// The caller reads the manifests itself, so a search in their text is exact enough.
+	mentions := func(m *transferv1.Manifest) bool {
+		return m.GetDigest() == reference || bytes.Contains(m.GetContent(), []byte(reference))
+	}
+	slices.SortFunc(others, catalog.CompareAge)
+	for _, rec := range others[:min(len(others), maxSearched)] {
+		if len(found) < maxFound && slices.ContainsFunc(n.cfg.Manifests.Closure(catalog.Project(rec, group)), mentions) {
+			found = append(found, rec)
+		}
+	}
+	return found
+}
