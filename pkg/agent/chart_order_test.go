@@ -29,7 +29,9 @@ func testChartWaitsForItsImage(t *testing.T) {
 	must(t, sz.checkGone("shop/charts/web:1"))
 	hq.requireWhy("shop/charts/web:1", "sz", "waits for the image shop/web:1")
 	sz.waitServes("shop/web:1", web)
-	if took := sz.timeUntilServed("shop/charts/web:1", chart, func() {}); took > time.Second {
+	arrived := time.Now()
+	sz.waitServes("shop/charts/web:1", chart)
+	if took := time.Since(arrived); took > time.Second {
 		t.Errorf("the chart came %s after its image", took)
 	}
 

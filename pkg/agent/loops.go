@@ -86,9 +86,6 @@ func (a *Agent) runWithCatalog(ctx context.Context) {
 	if a.embedded.pulls != nil {
 		loops = append(loops, a.keepPulls)
 	}
-	if a.Embedded != nil && !a.Config.Headquarters() {
-		loops = append(loops, a.onDemand.Run)
-	}
 	var running sync.WaitGroup
 	for _, run := range loops {
 		running.Go(func() { run(ctx) })

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
@@ -208,8 +210,13 @@ func testOnDemandRefuses(t *testing.T) {
 	hq.freezeGroup("hq/gd/sz", time.Hour)
 	time.Sleep(5 * time.Second)
 	hq.push("app/web:2", image(106, 1))
+	must(t, d.pull("3"))
+	_, err := hq.publish(&adminv1.PublishRequest{Ref: "app/web@" + stays.Manifest.Digest}) // the freeze holds this pin back
+	must(t, err)
+	hq.sign("app/web", stays.Manifest, "signed")
 	time.Sleep(3 * time.Minute)
 	must(t, d.pull("3"))
+	hq.requireWhy("app/web:2", "sz", "on demand after the freeze")
 	d.gd.linkTo(d.sz).Cut()
 	must(t, checkContains(fmt.Sprint(d.pull("2")), "is frozen"))
 	d.requireRefused("app/web", moved)
@@ -229,6 +236,31 @@ func testOnDemandLimits(t *testing.T) {
 		d.sz.pullStatus(fmt.Sprint("app/web:typo", i), "")
 	}
 	carried(0, 0)
+}
+
+// A release gets the last room on the disk, although a pull has begun to use it.
+func TestOnDemand_GivesWay(t *testing.T) { inWorld(t, testOnDemandGivesWay) }
+
+func testOnDemandGivesWay(t *testing.T) {
+	hq, city, _ := startSmallCity(t, "subscribe: {tags: {exclude: [old]}}\n")
+	hq.applyGroups(false, "{groups: [hq/c], onDemand: true}")
+	hq.push("shop/web:old", image(releaseSize, 1))
+	kept := hq.deliverReleases("shop/web:1", "shop/web:2")
+	hq.throttleLink("hq-a", "c")
+	pulled := make(chan error, 1)
+	go func() { pulled <- city.pull(t.Context(), "shop/web", "old") }()
+	time.Sleep(10 * time.Second)
+	if len(pulled) > 0 {
+		t.Fatal("the pull has ended early:", <-pulled)
+	}
+	next := hq.push("shop/web:3", image(releaseSize, 1))
+	if <-pulled == nil {
+		t.Error("the release has waited for the pull")
+	}
+	time.Sleep(time.Minute)
+	city.waitServes("shop/web:3", next)
+	city.waitServes("shop/web:1", kept[0].Manifest.Digest)
+	must(t, checkContains(fmt.Sprint(city.pull(t.Context(), "shop/web", "old")), "lacks the space"))
 }
 
 // A load balancer spreads one pull over the members. Signatures come along, and another version comes as a delta.
@@ -265,6 +297,9 @@ func testMissesReachStatus(t *testing.T) {
 	d.pushOld(old)
 	must(t, checkContains(fmt.Sprint(d.pull(old.Manifest.Digest)), "no record of this digest"))
 	must(t, checkContains(fmt.Sprint(d.gd.pull(t.Context(), "app/web", old.Manifest.Digest)), "not among those"))
+	for i := range 200 { // other names must not hide them
+		d.sz.pullStatus(fmt.Sprintf("library/other%d:1", i/5), "")
+	}
 	for range 5 {
 		for _, reference := range []string{"1", old.Manifest.Digest, "typo", catalog.SignatureTags(old.Manifest.Digest)[0]} {
 			_ = d.pull(reference)

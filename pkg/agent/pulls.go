@@ -36,14 +36,18 @@ func (a *Agent) updatePulls() {
 	}
 }
 
-// keepPulls stores the rules for pulls whenever they change, even if no request comes, until ctx ends.
+// keepPulls stores the rules for pulls whenever they change, even if no request comes, and serves pulls on demand,
+// until ctx ends.
 func (a *Agent) keepPulls(ctx context.Context) {
 	changed, stop := a.member.Watch()
 	defer stop()
 	retry := time.NewTicker(pulls.RetryAfter)
 	defer retry.Stop()
+	waitForFetches := a.onDemand.Start(ctx)
+	defer waitForFetches()
 	for {
 		a.updatePulls()
+		a.onDemand.FollowCatalog()
 		select {
 		case <-ctx.Done():
 			return

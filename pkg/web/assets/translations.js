@@ -269,6 +269,8 @@ export const translations = {
   "fix-pulls-miss-on-demand": ["拉取时的错误信息会说明未能按需获取的原因；如需分发，请固定这些镜像，或将其加入该组的订阅"],
   "on-demand": ["按需获取：客户端拉取时站点才会获取"],
   "fix-on-demand": ["如需在链路中断时也能拉取，请固定该镜像"],
+  "on-demand-frozen": ["冻结结束后按需获取：该标签在冻结开始后有变更"],
+  "fix-on-demand-frozen": ["等待冻结结束，或运行 fanoutctl thaw 解除冻结"],
   "wait-image": ["内容已就绪；正在等待先于它发布的镜像 {0}，最多 {1} 分钟"],
   "visibility-differs": ["项目 {0} 在 {1} 是私有的，在 {2} 是公开的"],
   "projects-differ": ["共有 {0} 个项目不一致"],

@@ -11,6 +11,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/transfer"
@@ -67,8 +68,8 @@ func (v Verdict) SiteRef() *adminv1.SiteRef {
 			"so subscribe.keep may still leave this tag out"))
 	case NotSubscribed, NotKept, Listed, Unread:
 	}
-	if v.OnDemand {
-		SetReason(s, causes.Summary(causes.OnDemand()))
+	if t := v.OnDemandReason(); t != nil {
+		SetReason(s, causes.Summary(t))
 	}
 	if t := v.LeftoverProblem(); t != nil {
 		SetProblem(s, t)
@@ -135,4 +136,19 @@ func later(x, y *timestamppb.Timestamp) *timestamppb.Timestamp {
 		return y
 	}
 	return x
+}
+
+// OnDemandReason describes a tag that the site fetches for its clients, now or after a freeze. Otherwise it returns nil.
+func (v Verdict) OnDemandReason() *treev1.Trouble {
+	switch v.OnDemand {
+	case desired.Available:
+		return causes.New(cause.NotKept, sentence.New("on-demand", "on demand: the site fetches it when a client pulls it"),
+			sentence.New("fix-on-demand", "to have it there while the link is down, pin it"))
+	case desired.AfterFreeze:
+		return causes.New(cause.NotKept,
+			sentence.New("on-demand-frozen", "on demand after the freeze: the tag has changed since the group was frozen"),
+			sentence.New("fix-on-demand-frozen", "wait for the end of the freeze, or end it with fanoutctl thaw"))
+	default:
+		return nil
+	}
 }

@@ -80,18 +80,10 @@ func (f Fabric) alone(r Report, record *catalogv1.Record) Verdict {
 	r.Pending = f.withDelivererProblem(r.Pending, ref)
 	v := Of(record, g, r)
 	isLeftOut := v.Cause == NotKept || v.Cause == NotSelected
-	v.OnDemand = isLeftOut && f.servesOnDemand(r.Site, record)
-	return v
-}
-
-// servesOnDemand reports whether a site fetches the image of a record that its group leaves out.
-func (f Fabric) servesOnDemand(h *treev1.SiteHealth, record *catalogv1.Record) bool {
-	if !h.GetPull().GetOnDemand() {
-		return false
+	if isLeftOut && r.Site.GetPull().GetOnDemand() {
+		v.OnDemand = desired.OnDemand(snap, record, path, f.Freezes(path), f.Now)
 	}
-	shown := catalog.Project(record, h.GetGroup())
-	isFrozenOut := desired.IsNewerThanFreeze(f.Desired.Catalog(), f.Freezes(h.GetGroup()), record, f.Now)
-	return !shown.GetDeleted() && !catalog.Optional(shown) && !isFrozenOut
+	return v
 }
 
 // keepsLess reports whether a group has reported a subscribe.keep or subscribe.tags that may leave out more than those in

@@ -82,8 +82,8 @@ type Verdict struct {
 	Pending *treev1.PendingRef
 	// Leftover says whether the site still serves the tag, if the state is Unsubscribed.
 	Leftover Leftover
-	// OnDemand means that the site fetches the image when a client pulls it, if the state is Unsubscribed.
-	OnDemand bool
+	// OnDemand says whether the site fetches the image when a client pulls it, if the state is Unsubscribed.
+	OnDemand desired.Availability
 
 	record *catalogv1.Record
 	site   *treev1.SiteHealth

@@ -302,6 +302,9 @@ func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 		if err := d.restoreSignatures(ctx); err != nil {
 			return err
 		}
+		if err := d.checkImages(); err != nil {
+			return err
+		}
 		if err := d.checkOrder(); err != nil {
 			return err
 		}

@@ -11,12 +11,11 @@ import (
 // that rollout although it leaves no release.
 const rollbackArrival = 10 * time.Minute
 
-// checkOrder returns a *refs.Wait if the tag must wait for older ones, or a chart for its images. A tag that only gets
-// referrers never waits, and neither does one that a rollout moves to another image.
+// checkOrder returns a *refs.Wait if the tag must wait for older ones. A tag that only gets referrers never waits, and
+// neither does one that a rollout moves to another image.
 func (d *delivery) checkOrder() error {
 	dr, digest := d.site, d.wanted.GetTarget().GetDigest()
-	isChart := d.alone && refs.IsChart(d.manifests[digest])
-	if !d.inOrder && !isChart || d.observed == digest {
+	if !d.inOrder || d.observed == digest {
 		return nil
 	}
 	st, err := dr.Refs.Stored(d.ref)
@@ -27,14 +26,19 @@ func (d *delivery) checkOrder() error {
 	if err != nil || !again && (rollout != "" || justChanged) {
 		return err
 	}
-	isPushed := rollout == "" && desired.ChangedBy(record) == ""
-	if isChart && isPushed {
-		if err := dr.Refs.CheckImages(d.wanted); err != nil {
-			return err
-		}
-	}
-	if !d.inOrder {
+	return dr.Refs.CheckOrder(d.ref, again)
+}
+
+// checkImages returns a *refs.Wait if the tag is that of a pushed chart, and must wait for the images before it.
+func (d *delivery) checkImages() error {
+	digest := d.wanted.GetTarget().GetDigest()
+	if !d.alone || d.observed == digest || !refs.WaitsForImages(d.manifests[digest]) {
 		return nil
 	}
-	return dr.Refs.CheckOrder(d.ref, again)
+	record, _ := d.site.Desired.Record(d.ref)
+	rollout, _ := desired.RolloutOf(record, d.site.Config.Group, d.observed)
+	if rollout != "" || desired.ChangedBy(record) != "" {
+		return nil
+	}
+	return d.site.Refs.CheckImages(d.wanted)
 }

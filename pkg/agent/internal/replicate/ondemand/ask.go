@@ -72,13 +72,17 @@ func (s *Site) ask(ctx context.Context, n name) ([]*catalogv1.Record, error) {
 	defer done()
 	snap := s.Node.Catalog()
 	a, known := s.answers.byName.Get(n)
+	asksParent := snap.Partial() != nil
+	// Clients retry a mistyped name without end. That must leave half of the questions for other names.
+	wasAbsent := known && a.err == nil && len(a.records) == 0
+	questionsAreScarce := s.answers.limit.Tokens() < askBurst/2
 	switch {
-	case known && a.isCurrent(snap.Position()):
+	case known && a.isCurrent(snap.Position()), wasAbsent && questionsAreScarce:
 		return a.records, a.err
-	case snap.Partial() != nil && s.isDetached():
+	case asksParent && s.isDetached():
 		return nil, s.postpone(linkDown)
-	case !s.answers.limit.Allow():
-		return nil, s.postpone("%s is asked for too many images that it lacks; try again in a minute")
+	case asksParent && !s.answers.limit.Allow():
+		return nil, s.postpone("%s gets too many requests for images that it lacks; try again in a minute")
 	}
 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), askTime) // other clients wait for this answer
@@ -102,7 +106,7 @@ func (s *Site) Record(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, 
 		return record, nil
 	}
 	records, err := s.ask(ctx, name{ref.Repository, ref.Tag})
-	noted := s.notedRecord(ref)
+	noted := s.noteOf(ref).record
 	switch {
 	case len(records) > 0:
 		return s.newest(records[0]), nil
@@ -117,7 +121,7 @@ func (s *Site) Record(ctx context.Context, ref catalog.Ref) (*catalogv1.Record, 
 // newest returns a record, or a later one of its ref that this site knows.
 func (s *Site) newest(record *catalogv1.Record) *catalogv1.Record {
 	listed, _ := s.Node.Catalog().Get(catalog.RefOf(record))
-	for _, other := range []*catalogv1.Record{listed, s.notedRecord(catalog.RefOf(record))} {
+	for _, other := range []*catalogv1.Record{listed, s.noteOf(catalog.RefOf(record)).record} {
 		if other.GetRevision() > record.GetRevision() {
 			record = other
 		}

@@ -21,7 +21,8 @@ const (
 	maxArriving = 64
 	// checkEvery is how often a fetch or a reader checks that it may continue.
 	checkEvery = time.Second
-	// givesWayFor is how long no fetch starts after a delivery has needed its space. Clients try again sooner than that does.
+	// givesWayFor is how long no fetch starts after a delivery has needed its space. Otherwise a client would take
+	// the space before the delivery tries again.
 	givesWayFor = 30 * time.Second
 )
 
@@ -43,7 +44,7 @@ type fetches struct {
 	gaveWay   time.Time  // of the last GiveWay; guarded by admitting
 
 	mu       sync.Mutex
-	ctx      context.Context // nil before Run
+	ctx      context.Context // nil before Start
 	byDigest map[string]*fetch
 }
 

@@ -24,18 +24,20 @@ type content struct {
 func (s *Site) permit(record *catalogv1.Record) (shown *catalogv1.Record, _ error) {
 	snap, ref, now := s.Node.Catalog(), catalog.RefOf(record), s.Env.Now()
 	shown = s.Desired.Project(record)
+	availability := desired.OnDemand(snap, record, s.Config.Group, snap.Freezes(now), now)
 	_, listed := snap.Get(ref)
-	isGone := catalog.Tombstone(record) || catalog.Optional(shown) || snap.Purged(ref.Repository, shown.GetTarget().GetDigest())
+	// An image that clients already get stays available while a pin delivers it, or a freeze holds back its new signature.
+	isNew := shown.GetDeleted() || s.noteOf(ref).Served != catalog.TagDigest(shown)
 	switch {
-	case !s.serves(ref.Repository), isGone:
+	case !s.serves(ref.Repository), availability == desired.Unavailable:
 		return nil, registry.ErrNotFound
-	case listed && s.Desired.KeepsIn(snap, ref): // its delivery moves it, together with the other tags of its rollout
+	case isNew && listed && s.Desired.KeepsIn(snap, ref): // its delivery moves it, together with the other tags of its rollout
 		return nil, registry.ErrNotFound
-	case shown.GetDeleted():
+	case availability == desired.Unreleased:
 		return nil, s.refuse("the tag is waiting for its wave of a rollout at %s, or is not promoted yet")
-	case record.GetRevision() > snap.Position().GetRevision(): // the group may keep it
+	case record.GetRevision() > snap.Position().GetRevision(): // the group may turn out to keep it
 		return nil, s.refuse("the image is on its way to %s")
-	case desired.IsNewerThanFreeze(snap, snap.Freezes(now), record, now):
+	case isNew && availability == desired.AfterFreeze:
 		return nil, s.refuse("%s is frozen, and the image was published or changed after the freeze began")
 	case s.Node.CheckRecord(record) != nil:
 		return nil, s.refuse("%s can't verify that headquarters has published the image")
@@ -60,7 +62,7 @@ func (s *Site) find(ctx context.Context, repo, reference string, isManifest bool
 		if record.GetRepository() != repo || !s.isKnownPart(ctx, record, reference) {
 			continue
 		}
-		if isManifest { // a pull begins with that, so its blobs need no question
+		if isManifest { // a pull begins with a manifest, so only that request refreshes the record
 			record, _ = s.Record(ctx, catalog.RefOf(record))
 		}
 		if found, err := s.findUnder(ctx, record, reference, isManifest); err == nil {
@@ -94,7 +96,7 @@ func (s *Site) findUnder(ctx context.Context, record *catalogv1.Record, digest s
 			return content{}, s.explain(err)
 		}
 		if p, has := img.parts[digest]; has && p.isManifest == isManifest {
-			s.keepNote(record)
+			s.keepNote(record, catalog.TagDigest(shown))
 			request := requestFor(shown, root.GetDigest(), digest)
 			request.Size = p.size
 			return content{record: record, shown: shown, request: request, imageBytes: img.bytes}, nil

@@ -15,6 +15,7 @@ const (
 	// missesLast is how long a miss counts. The kubelet tries again after at most five minutes.
 	missesLast = 15 * time.Minute
 	// maxReported bounds the names in a report. Each keeps its place, so clients can't make the report change often.
+	// Repositories without a record here get at most half of the places, since most such names are mistyped.
 	maxReported = 20
 )
 
@@ -45,13 +46,21 @@ func (s *Site) countMiss(n name) {
 	m.counts.Add(n, c)
 
 	_, isReported := m.reported[n]
-	isDue := c.times >= repeated && len(m.reported) < maxReported
+	isDue := c.times >= repeated && len(m.reported) < s.placesFor(n.repo)
 	if isReported || isDue {
 		m.reported[n] = c.last
 	}
 	if isDue && !isReported {
 		s.Report.Set()
 	}
+}
+
+// placesFor returns how full a report may become with a name in a repository.
+func (s *Site) placesFor(repo string) int {
+	for range s.Node.Catalog().Refs(repo) {
+		return maxReported
+	}
+	return maxReported / 2
 }
 
 // mayBeLeftOut reports whether a name may be that of a published image which this group does not get by itself.

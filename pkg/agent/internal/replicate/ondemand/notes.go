@@ -1,6 +1,7 @@
 package ondemand
 
 import (
+	"cmp"
 	"encoding/json"
 	"sync"
 
@@ -21,6 +22,8 @@ type note struct {
 	Epoch    string `json:"epoch"`
 	Revision uint64 `json:"revision"`
 	Encoded  []byte `json:"record"`
+	// Served is the image that clients last got under the ref.
+	Served string `json:"served"`
 
 	record *catalogv1.Record
 }
@@ -49,16 +52,18 @@ func (s *Site) storeNote(ref catalog.Ref, value []byte) {
 	}
 }
 
-// keepNote notes a record, unless a later one is noted.
-func (s *Site) keepNote(record *catalogv1.Record) {
+// keepNote notes a record, unless a later one is noted. served is its image if a client gets that, or else "".
+func (s *Site) keepNote(record *catalogv1.Record, served string) {
 	s.notes.mu.Lock()
 	defer s.notes.mu.Unlock()
 	ref, position := catalog.RefOf(record), s.Node.Catalog().Position()
 	old, _ := s.notes.byRef.Get(ref)
-	if old.record.GetRevision() > record.GetRevision() || proto.Equal(old.record, record) {
+	served = cmp.Or(served, old.Served)
+	isUnchanged := served == old.Served && proto.Equal(old.record, record)
+	if isUnchanged || old.record.GetRevision() > record.GetRevision() {
 		return
 	}
-	n := note{Epoch: position.GetEpoch(), Revision: position.GetRevision(), record: record}
+	n := note{Epoch: position.GetEpoch(), Revision: position.GetRevision(), Served: served, record: record}
 	n.Encoded, _ = proto.Marshal(record) // it was decoded before
 	value, _ := json.Marshal(n)
 	s.notes.byRef.Add(ref, n)
@@ -71,12 +76,12 @@ func (s *Site) dropNote(ref catalog.Ref) {
 	s.notes.byRef.Remove(ref)
 }
 
-// notedRecord returns the record in the note of a ref, or nil.
-func (s *Site) notedRecord(ref catalog.Ref) *catalogv1.Record {
+// noteOf returns the note of a ref, which is zero if there is none.
+func (s *Site) noteOf(ref catalog.Ref) note {
 	s.notes.mu.Lock()
 	defer s.notes.mu.Unlock()
 	n, _ := s.notes.byRef.Peek(ref)
-	return n.record
+	return n
 }
 
 func (s *Site) allNotes() []note {
@@ -93,9 +98,9 @@ func (s *Site) Noted() (records []*catalogv1.Record) {
 	return records
 }
 
-// followCatalog gives each note the changes of its ref before the catalog sheds them. It drops the notes whose changes
-// it may have missed.
-func (s *Site) followCatalog() {
+// FollowCatalog gives each note the changes of its ref before the catalog sheds them. It drops the notes whose changes
+// it may have missed. Call it after each change of the catalog.
+func (s *Site) FollowCatalog() {
 	all := s.allNotes()
 	snap := s.Node.Catalog()
 	for _, n := range all {
@@ -106,7 +111,7 @@ func (s *Site) followCatalog() {
 		case n.Epoch != snap.Position().GetEpoch(), mayHaveChanged:
 			s.dropNote(ref)
 		case record.GetRevision() > n.record.GetRevision():
-			s.keepNote(record)
+			s.keepNote(record, "")
 		}
 	}
 }

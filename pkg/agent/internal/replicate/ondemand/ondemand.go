@@ -63,7 +63,7 @@ type Site struct {
 	misses  misses
 }
 
-// New returns a site. It serves nothing until Run is called.
+// New returns a site. It serves nothing until Start is called.
 func New(deps Deps) *Site {
 	s := &Site{
 		Deps: deps, answers: newAnswers(), images: lru.New[string, image](maxImages),
@@ -74,25 +74,11 @@ func New(deps Deps) *Site {
 	return s
 }
 
-// Run keeps the notes current, and runs the fetches, until ctx ends. The catalog must have been replayed.
-func (s *Site) Run(ctx context.Context) {
-	changed, stop := s.Node.Watch()
-	defer stop()
-	s.followCatalog()
+// Start lets the site serve until ctx ends. The catalog must have been replayed. The result waits for the end of all fetches.
+func (s *Site) Start(ctx context.Context) (wait func()) {
+	s.FollowCatalog()
 	s.fetches.start(ctx)
-	defer s.fetches.wait()
-	for on := false; ; {
-		s.followCatalog()
-		if s.On() != on {
-			on = !on
-			s.Report.Set()
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-changed:
-		}
-	}
+	return s.fetches.wait
 }
 
 // On reports whether this site fetches on demand.

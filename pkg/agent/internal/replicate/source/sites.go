@@ -52,7 +52,7 @@ func NewSites(n *Neighbors, l *Local, table *refs.Table, cfg transfer.FetcherCon
 func (x *Sites) rank(req transfer.Request) transfer.Rank {
 	ref := catalog.Ref{Repository: req.Repository, Tag: req.Tag}
 	if x.OnDemand != nil {
-		if rank, isPulled := x.OnDemand.Rank(ref); isPulled {
+		if rank, isPulled := x.OnDemand.Rank(ref); isPulled && x.Refs.Pending(ref) == nil { // a delivery keeps its own
 			return rank
 		}
 	}

@@ -16,16 +16,6 @@ func (v *View) Frozen(rec *catalogv1.Record) (*catalogv1.Freeze, time.Time) {
 	return catalog.FrozenBy(v.Catalog().Freezes(now), rec, now)
 }
 
-// IsNewerThanFreeze reports whether a record has changed since the start of a freeze that applies to it.
-func IsNewerThanFreeze(snap *catalog.Snapshot, freezes []*catalogv1.Freeze, rec *catalogv1.Record, now time.Time) bool {
-	first := catalog.FirstFreeze(freezes, rec, now)
-	if first == nil {
-		return false
-	}
-	then, _ := snap.AtFreeze(first, rec)
-	return then.GetRevision() != rec.GetRevision()
-}
-
 // PastFreezes returns the image to which a frozen tag that shows the observed digest goes back, since a person had frozen groups follow a
 // rollback; "" if the tag is removed. Without back, it stays as it is. All freezes that keep the tag must agree.
 func (v *View) PastFreezes(rec *catalogv1.Record, observed string) (before string, back bool) {

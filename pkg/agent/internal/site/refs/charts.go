@@ -32,8 +32,8 @@ const (
 	maxScanned = 10_000
 )
 
-// IsChart reports whether a manifest is that of a Helm chart or a Flux artifact.
-func IsChart(m registry.Manifest) bool {
+// WaitsForImages reports whether a manifest is that of a Helm chart or a Flux artifact.
+func WaitsForImages(m registry.Manifest) bool {
 	parsed, _ := registry.ParseManifest(m) // an invalid one is no chart
 	return parsed.ArtifactType == "application/vnd.cncf.helm.config.v1+json" ||
 		parsed.ArtifactType == "application/vnd.cncf.flux.config.v1+json"
@@ -95,7 +95,7 @@ func (t *Table) precedes(p *treev1.PendingRef, chart *catalogv1.Record) bool {
 		return false
 	}
 	m, _ := t.deps.Store.PeekManifest(image.GetTarget().GetDigest())
-	return !IsChart(registry.Manifest(m))
+	return !WaitsForImages(registry.Manifest(m))
 }
 
 func isShortlyBefore(first, second *timestamppb.Timestamp) bool {

@@ -57,9 +57,12 @@ func (d *Disk) reclaimFor(ctx context.Context, c *Claim, try func() int64, waite
 		r.Garbage = 0
 	}
 	s, missing := choose(lack, idle, r)
-	pullsMatter := s.removesImages() || missing > 0 && missing <= busy+d.claimed.Load()
-	if pullsMatter && d.endPulls() {
-		return false, &causes.NoRoomError{Lacks: lack, InTransit: true}
+	mayFitLater := missing > 0 && missing <= busy+d.claimed.Load()
+	if s.removesImages() || mayFitLater {
+		hadPulls := d.endPulls()
+		if hadPulls {
+			return false, &causes.NoRoomError{Lacks: lack, InTransit: true}
+		}
 	}
 	if missing > 0 && d.preempt(c, missing, busy) {
 		if lack = try(); lack <= 0 {

@@ -43,12 +43,6 @@ func DifferenceAccepted() *treev1.Trouble {
 			"configuration of its agents sets it, change that and restart them"))
 }
 
-// OnDemand describes a tag that a group leaves out, and that its site fetches for clients.
-func OnDemand() *treev1.Trouble {
-	return New(cause.NotKept, sentence.New("on-demand", "on demand: the site fetches it when a client pulls it"),
-		sentence.New("fix-on-demand", "to have it there while the link is down, pin it"))
-}
-
 // NotSelected is the reason of a tag that a group does not subscribe to.
 func NotSelected(group, tag string) *sentence.Sentence {
 	return sentence.New("not-selected", "subscribe.tags of %s does not select the tag %s", group, tag)

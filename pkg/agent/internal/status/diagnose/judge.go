@@ -62,8 +62,8 @@ func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 		if at := w.Overview.Fabric(view).At(h, catalog.RefOf(raw), raw); at.Cause == status.Cloned { // whichever agent has answered
 			s := at.SiteRef()
 			last.State, last.Digest, last.Reason, last.Trouble = s.GetState(), "", s.GetReason(), s.GetTrouble()
-		} else if at.OnDemand && at.LeftoverProblem() == nil {
-			last.State, last.Trouble = string(at.State), causes.OnDemand()
+		} else if t := at.OnDemandReason(); t != nil && at.LeftoverProblem() == nil {
+			last.State, last.Trouble = string(at.State), t
 		}
 	}
 	w.addBudget(resp, raw, view.Groups)

@@ -99,7 +99,7 @@ func (v *verdict) answer(last *adminv1.WhyHop) (*sentence.Sentence, *treev1.Trou
 	if above := v.silentGroup(); above != nil && !last.GetLive() { // what the site last reported may be over
 		return because(v.missing(), above)
 	}
-	return because(v.missing(), cmp.Or(t, causes.New("", causes.Queued(), nil)))
+	return because(v.missing(), cmp.Or(t, causes.New("", cmp.Or(causes.ReasonField(last), causes.Queued()), nil)))
 }
 
 // because continues an answer with the summary of a problem.

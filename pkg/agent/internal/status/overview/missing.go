@@ -136,7 +136,8 @@ func (o *Overview) isLeftOut(group, name string) bool {
 	snap := o.Node.Catalog()
 	if repo, digest, byDigest := strings.Cut(name, "@"); byDigest {
 		at := o.placeOf(snap, group, repo, digest)
-		return at == leftOut || at == former && snap.RolledBack(digest) == nil
+		needsPin := at == former && snap.RolledBack(digest) == nil
+		return at == leftOut || needsPin
 	}
 	repo, tag, _ := strings.Cut(name, ":")
 	record, listed := snap.Get(catalog.Ref{Repository: repo, Tag: tag})
