@@ -117,7 +117,9 @@ func askMirror(ctx context.Context, c *client.Client, o mirror.Options) (*mirror
 }
 
 // askRegistry asks a site what the clients of its registry need.
-func askRegistry(ctx context.Context, c *client.Client, req *adminv1.RegistryAuthorityRequest) (*adminv1.RegistryAuthorityResponse, error) {
+func askRegistry(
+	ctx context.Context, c *client.Client, req *adminv1.RegistryAuthorityRequest,
+) (*adminv1.RegistryAuthorityResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, authorityTime)
 	defer cancel()
 	r, err := c.RegistryAuthority(ctx, req)

@@ -62,7 +62,8 @@ It needs a token from "fanoutctl token create --reporter", the role operator, or
 	f := cmd.Flags()
 	f.StringVar(&r.cluster, "cluster", "", "name of the cluster, unique in its group (default: the host name)")
 	f.StringVar(&r.tokenFile, "token-file", "", "file with the token of a reporter, instead of a certificate")
-	durationFlag(f, &r.ttl, "ttl", "how long the report counts, up to 1h (default 3m)")
+	durationFlag(f, &r.ttl, "ttl", "how long the report counts, up to 1h")
+	f.Lookup("ttl").DefValue = "3m" // the agent applies it
 	f.StringArrayVar(&r.healthy, "healthy", nil, "image that runs well, as `NAME@DIGEST`; can be repeated")
 	f.StringArrayVar(&r.starting, "starting", nil, "image that is not ready yet, as `NAME@DIGEST`; can be repeated")
 	f.StringArrayVar(&r.failing, "failing", nil, "image that crashes or can't be pulled, as `NAME@DIGEST`; can be repeated")

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Kubernetes may keep what has ended for ever, but it no longer runs. So its result counts only for some time.
+// Kubernetes may keep what has ended indefinitely, but it no longer runs. So its result counts only for some time.
 const (
 	successCounts = time.Hour
 	failureCounts = 24 * time.Hour
@@ -45,7 +45,8 @@ func markSuperseded(workloads []*workload) {
 func (w *workload) judgeJob(now time.Time) (found []finding) {
 	result, endedAt := w.controller.result()
 	hasEnded := !endedAt.IsZero()
-	if w.superseded || w.controller.Spec.Suspend || hasEnded && !stillCounts(result, now.Sub(endedAt)) {
+	isOutdated := hasEnded && !stillCounts(result, now.Sub(endedAt))
+	if w.superseded || w.controller.Spec.Suspend || isOutdated {
 		return nil
 	}
 	pods := slices.Concat(w.current, w.ended)
@@ -72,7 +73,8 @@ func (w *workload) judgeJob(now time.Time) (found []finding) {
 func judgeEndedPod(p *pod, now time.Time) (found []finding) {
 	for _, in := range p.instances() {
 		end := in.State.Terminated
-		if end == nil || p.wasDisrupted() || p.isDeleted() || in.endedWithNode(end) {
+		wasStopped := p.wasDisrupted() || p.isDeleted()
+		if end == nil || wasStopped || in.endedWithNode(end) {
 			continue
 		}
 		result := healthy

@@ -52,7 +52,11 @@ type answer struct {
 }
 
 func newAnswers() answers {
-	return answers{asking: new(wait.Locks), limit: rate.NewLimiter(rate.Every(askEvery), askBurst), byName: lru.New[name, answer](maxRemembered)}
+	return answers{
+		asking: new(wait.Locks),
+		limit:  rate.NewLimiter(rate.Every(askEvery), askBurst),
+		byName: lru.New[name, answer](maxRemembered),
+	}
 }
 
 func (a answer) isCurrent(position *catalogv1.Position) bool {
