@@ -42,11 +42,11 @@ func (p Picture) todos() *todos {
 		case x.State != "":
 			out.add(x.Subject.name(), x.Fix)
 		case x.Cause == cause.BackupMissing, x.Cause == cause.RootKeyOnline: // they do not concern delivery
-		case x.Cause == cause.PrivateOpen:
+		case x.Cause == cause.PrivateOpen, x.Cause == cause.LoginIgnored:
 			for _, group := range x.Affected {
 				out.add(group, x.Summary+"; "+x.Fix)
 			}
-		case x.Subject.Site == "" && x.Fix != "", x.Cause == cause.TagsLost: // no row shows it
+		case x.Subject.Site == "" && x.Fix != "", slices.Contains(withoutRow, x.Cause): // no row shows it
 			out.add(x.Subject.name(), x.Summary+"; "+x.Fix)
 		case x.Severity != SeverityDecision: // decisions have paragraphs of their own
 			out.add(x.Subject.name(), x.Fix)
@@ -61,6 +61,9 @@ func (p Picture) todos() *todos {
 	}
 	return &out
 }
+
+// withoutRow are the causes at a site that its row does not show.
+var withoutRow = []string{cause.TagsLost, cause.RobotDiffers, cause.RobotNotVerified}
 
 func (p Picture) table(s Style) string {
 	head := []string{"GROUP / SITE", "STATE", "REVISION", "LAG", "REFS LEFT", "BYTES LEFT", "RATE", "ETA"}

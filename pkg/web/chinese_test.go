@@ -97,7 +97,7 @@ var others = []string{
 
 var (
 	quotations = regexp.MustCompile(`“([^”]*)”`)
-	commands   = regexp.MustCompile(`fanoutctl( [a-z]+){1,2}|fanoutd join|--keep DIGEST|--rate RATE --for 2h|--url \S+|\S*/\S+:\S+|--plan \w+|RAFT-ADDRESS|skopeo copy --format \w+|or vector\(0\)`)
+	commands   = regexp.MustCompile(`fanoutctl( [a-z][a-z-]*){1,2}|fanoutd join|--keep DIGEST|--rate RATE --for 2h|--url \S+|\S*/\S+:\S+|--plan \w+|RAFT-ADDRESS|skopeo copy --format \w+|or vector\(0\)`)
 	english    = regexp.MustCompile(`[A-Za-z']{2,}[,;]? [A-Za-z']{2,}[^\p{Han}]*`)
 )
 

@@ -2,6 +2,7 @@ package web_test
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 
@@ -25,11 +26,12 @@ func TestProblems_EachView(t *testing.T) {
 	if shown := rows(map[string]json.RawMessage{}, "en"); shown != "" {
 		t.Errorf("without problems, the page shows %q", shown)
 	}
+	advice := []string{"private-open", "backup-missing", "root-key-online", "login-ignored", "pulls-miss", "robot-not-verified"}
 	for _, c := range problemtest.Cases(t, "../..") {
 		f := newFabric()
 		f.tree, f.rollouts, f.conflicts, f.deletions = c.Tree, c.Rollouts, c.Conflicts, c.Deletions
 		cause, link, tree, status := c.Cause, c.Link, view.TreeOf(c.Tree), c.Status()
-		keepsExitCode := cause == "private-open" || cause == "backup-missing" || cause == "root-key-online"
+		keepsExitCode := slices.Contains(advice, cause)
 		if len(status.Problems) != 1 || status.Problems[0].Cause != cause || status.Well() != keepsExitCode {
 			t.Errorf("%s: the problems are %+v", cause, status.Problems)
 			continue
