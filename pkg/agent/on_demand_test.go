@@ -133,6 +133,24 @@ func testOnDemandOncePerLink(t *testing.T) {
 	must(t, checkContains(fmt.Sprint(d.pull("2")), "link to headquarters is down"))
 }
 
+// Both links and the client work at the same time, also with long round trips.
+func TestOnDemand_Streams(t *testing.T) { inWorld(t, testOnDemandStreams) }
+
+func testOnDemandStreams(t *testing.T) {
+	const rate, size = 20_000_000 / 8, 50_000_000
+	d := startDemandTree(t)
+	d.pushOld(image(size, 1))
+	d.hq.linkTo(d.gd).Shape(rate, 25*time.Millisecond)
+	d.gd.linkTo(d.sz).Shape(rate, 25*time.Millisecond)
+	began := time.Now()
+	must(t, d.pull("1"))
+	ratio := time.Since(began).Seconds() / (size / rate)
+	t.Logf("the pull takes %.2f times what its bytes need on one link", ratio)
+	if ratio > 1.15 {
+		t.Error("want at most 1.15")
+	}
+}
+
 func TestOnDemand_Resumes(t *testing.T) { inWorld(t, testOnDemandResumes) }
 
 func testOnDemandResumes(t *testing.T) {
