@@ -111,8 +111,10 @@ func (j *Joiner) dropOldLog() error {
 		return nil // the agent repairs a log that can't be read, and a group of one continues with its own
 	}
 	j.Logger.Info("this pod starts with an empty raft log, and keeps its images")
+	// With this file, the agent would report its empty data directory as a loss.
+	hasRunBefore := filepath.Join(j.Dir, "started-"+j.Name)
 	// The log goes last, so that a start after a crash gets here again.
-	return errors.Join(os.RemoveAll(filepath.Join(j.Dir, "peers-"+j.Name+".json")),
+	return errors.Join(os.RemoveAll(hasRunBefore), os.RemoveAll(filepath.Join(j.Dir, "peers-"+j.Name+".json")),
 		os.RemoveAll(filepath.Join(j.DataDir, "store")), os.RemoveAll(filepath.Join(j.DataDir, "raft")))
 }
 
