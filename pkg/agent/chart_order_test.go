@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
+
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
 )
 
@@ -43,4 +45,28 @@ func testChartWaitsForItsImage(t *testing.T) {
 	hq.linkTo(sz).Cut()
 	time.Sleep(5 * time.Minute)
 	sz.waitServes("shop/charts/web:2", chart)
+}
+
+// The image needs almost an hour. Urgent and promoted charts do not wait for it, and a pushed one waits half an hour.
+func TestChart_WaitIsBounded(t *testing.T) { inWorld(t, testChartWaitIsBounded) }
+
+func testChartWaitIsBounded(t *testing.T) {
+	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "sz", group: "hq/sz", extra: "limits: {download: 100kbps}\n"})
+	hq, sz := sites["hq"], sites["sz"]
+	hq.push("shop/web:1", image(40*mib, 1))
+	time.Sleep(time.Second)
+	charts := map[string]string{}
+	for _, ref := range []string{"shop/pushed:1", "shop/urgent:1"} {
+		charts[ref] = hq.push(ref, registrytest.NewArtifact("application/vnd.cncf.flux.config.v1+json", ref, nil))
+	}
+	_, err := hq.publish(&adminv1.PublishRequest{Ref: "shop/urgent:1", Urgent: true})
+	must(t, err)
+	hq.promote("shop/urgent:1", "live", everyGroup)
+	time.Sleep(25 * time.Minute)
+	must(t, sz.pull(t.Context(), "shop/urgent", "1"))
+	must(t, sz.pull(t.Context(), "shop/urgent", "live"))
+	must(t, sz.checkGone("shop/pushed:1"))
+	time.Sleep(6 * time.Minute)
+	sz.waitServes("shop/pushed:1", charts["shop/pushed:1"])
+	must(t, sz.checkGone("shop/web:1"))
 }
