@@ -20,6 +20,8 @@ type Ledger struct {
 	at     *catalogv1.Position // of the catalog that the refs were compared with
 	byName sorted.Set[*ownRef]
 	lanes  map[lane]sorted.Set[*ownRef] // the newest first
+	// entries are those of the last report. The next one reuses them, so an unchanged ref is neither copied nor compared.
+	entries map[listing]*treev1.PendingRef
 
 	revisions map[uint64]map[kind][]uint64  // by block; sorted, and repeated if refs share one
 	blocks    map[string]*treev1.PendingRef // by key

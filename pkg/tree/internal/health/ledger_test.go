@@ -114,3 +114,23 @@ func BenchmarkReport(b *testing.B) {
 		})
 	}
 }
+
+// A backlog is reported five times a second, so a ref that has not changed must cost no copy.
+func TestLedger_ReusesEntries(t *testing.T) {
+	l, snap := NewLedger("hq/gd"), catalog.New().Snapshot()
+	set := func(tag, reason string) {
+		p := &treev1.PendingRef{Repository: "app", Tag: tag, Revision: 1, State: "waiting", Reason: reason}
+		l.replace(l.find(catalog.Ref{Repository: "app", Tag: tag}), p, snap)
+	}
+	set("1", "first")
+	set("2", "first")
+	before := l.list(&treev1.SiteHealth{}, nil)
+	set("2", "second")
+	after := l.list(&treev1.SiteHealth{}, nil)
+	if after["app:1"] == nil || after["app:1"] != before["app:1"] {
+		t.Error("an unchanged ref was copied again")
+	}
+	if after["app:2"].GetReason() != "second" || len(l.entries) != 2 {
+		t.Errorf("the changed ref is %v, and %d entries are kept", after["app:2"], len(l.entries))
+	}
+}

@@ -60,7 +60,7 @@ func (t *Table) ReportLedger(s *Source, h *treev1.SiteHealth, l *Ledger) {
 		}
 	}
 	for id, p := range entries {
-		if p.Site != s.site { // a block that is stored already must not be written to
+		if p.Site != s.site { // an entry that is stored already must not be written to
 			p.Site = s.site
 		}
 		t.set(t.pendingAt(s.site, id), p, s)
@@ -84,9 +84,18 @@ func (l *Ledger) list(h *treev1.SiteHealth, e *env.Env) map[string]*treev1.Pendi
 	h.PendingTotal, h.PendingFrom, h.UnlistedBelow = uint64(l.byName.Len()), 0, 0
 	h.PendingAccepted, h.PendingHeld = l.count(string(states.Accepted)), l.count(string(states.Held))
 	listed := map[string]*treev1.PendingRef{}
+	before := l.entries
+	l.entries = make(map[listing]*treev1.PendingRef, len(before))
+	add := func(as listing) {
+		p := before[as]
+		if p == nil {
+			p = as.entry()
+		}
+		l.entries[as], listed[as.ref.id()] = p, p
+	}
 	for _, same := range byState {
 		for _, r := range inTurns(same)[:min(len(same), env.Bound(e, maxDetailed))] {
-			listed[r.id()] = sanitized(r.PendingRef)
+			add(listing{ref: r, detailed: true})
 		}
 	}
 	oldest := 0
@@ -101,15 +110,29 @@ func (l *Ledger) list(h *treev1.SiteHealth, e *env.Env) map[string]*treev1.Pendi
 		case !open:
 			h.UnlistedBelow = r.GetRevision() + 1
 		case oldest <= env.Bound(e, maxOldest):
-			p := r.kind.Value().ref()
-			p.Repository, p.Tag = r.GetRepository(), r.GetTag()
-			p.Revision, p.Digest, p.Since = r.GetRevision(), message.Sanitize(r.GetDigest()), r.GetSince()
-			listed[r.id()] = p
+			add(listing{ref: r})
 		case h.PendingFrom == 0:
 			h.PendingFrom = max(r.GetRevision(), 1)
 		}
 	}
 	return listed
+}
+
+// listing is a ref, and the form in which a report has it.
+type listing struct {
+	ref      *ownRef
+	detailed bool
+}
+
+func (l listing) entry() *treev1.PendingRef {
+	r := l.ref
+	if l.detailed {
+		return sanitized(r.PendingRef)
+	}
+	p := r.kind.Value().ref()
+	p.Repository, p.Tag = r.GetRepository(), r.GetTag()
+	p.Revision, p.Digest, p.Since = r.GetRevision(), message.Sanitize(r.GetDigest()), r.GetSince()
+	return p
 }
 
 func isOpen(state string) bool {
