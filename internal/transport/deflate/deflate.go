@@ -36,6 +36,7 @@ var (
 		w, _ := flate.NewWriter(nil, flate.BestSpeed) // fails only for an unknown level
 		return w
 	}}
+	readers = sync.Pool{New: func() any { return flate.NewReader(nil) }}
 )
 
 // Register makes the compressor known to gRPC, for the whole process. gRPC does not lock its list, so a program must
@@ -78,8 +79,24 @@ func (compressor) Decompress(r io.Reader) (io.Reader, error) {
 	if first, err := in.Peek(1); err != nil || first[0] != mark {
 		return in, nil //nolint:nilerr // the message is empty
 	}
-	_, err := in.Discard(1)
-	return flate.NewReader(in), err
+	_, _ = in.Discard(1) // it is buffered
+	z := readers.Get().(io.Reader)
+	return &unpacking{z}, z.(flate.Resetter).Reset(in, nil)
+}
+
+// unpacking reads one message, and returns its reader to the pool at the end of it.
+type unpacking struct{ z io.Reader }
+
+func (u *unpacking) Read(p []byte) (int, error) {
+	if u.z == nil {
+		return 0, io.EOF
+	}
+	n, err := u.z.Read(p)
+	if err == io.EOF {
+		readers.Put(u.z)
+		u.z = nil
+	}
+	return n, err
 }
 
 // message collects one message, and writes it when it is closed.
