@@ -83,7 +83,7 @@ func Guess(ctx context.Context, base, target []byte, size int64, libraries recom
 		times := float64(size) / float64(max(used, 1))
 		e = m.estimate(int64(times*float64(len(next))), int64(m.share*float64(size)), int64(times*float64(diff.n)))
 		if libraries&Version2 != 0 {
-			_, text := sizes(findStreams(ctx, bytes.NewReader(next), []span{{0, int64(len(next))}}, unpackBudget(0)))
+			_, text := sizes(findStreams(ctx, bytes.NewReader(next), []span{{0, int64(len(next))}}, unpackBudget(0), func() {}))
 			e.Make += takes(int64(2*times*float64(text)), scanSpeed)
 		}
 		return nil

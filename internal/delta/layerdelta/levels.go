@@ -2,8 +2,12 @@ package layerdelta
 
 import (
 	"context"
+	"errors"
 	"io"
 	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/fanout-io/fanout/internal/delta/cores"
 	"github.com/fanout-io/fanout/internal/delta/reflate"
@@ -22,18 +26,22 @@ func maxUnpacked(tar int64) int64 { return tar + maxLevels*unpackBudget(tar) }
 type side struct {
 	File
 	budget  int64
-	spans   []span   // where the next level may have streams
-	streams []stream // of the next level
+	spans   []span        // where the next level may have streams
+	streams []stream      // of the next level
+	hasSome chan struct{} // closed as soon as a stream is found
+	onFound func()
 }
 
 func newSide(tar File) *side {
-	return &side{File: tar, budget: unpackBudget(tar.Size()), spans: []span{{0, tar.Size()}}}
+	s := &side{File: tar, budget: unpackBudget(tar.Size()), spans: []span{{0, tar.Size()}}, hasSome: make(chan struct{})}
+	s.onFound = sync.OnceFunc(func() { close(s.hasSome) })
+	return s
 }
 
 // find looks for the streams of the next level, and returns the size of their text.
 func (s *side) find(ctx context.Context) (text int64) {
 	_ = cores.Run(func() error {
-		s.streams = findStreams(ctx, s.File, s.spans, s.budget)
+		s.streams = findStreams(ctx, s.File, s.spans, s.budget, s.onFound)
 		return nil
 	})
 	_, text = sizes(s.streams)
@@ -74,25 +82,17 @@ func (d *Delta) openStreams(ctx context.Context, base File, open Opener, o Optio
 	if d.diff.Size() < least {
 		return nil
 	}
-	old := newSide(base)
-	searched := old.find(ctx)
-	if searched == 0 {
-		return nil
-	}
 	var temporary, parts files
 	defer func() { _, _ = temporary.close(), parts.close() }()
-	tar, err := temporary.write(o, func(w io.Writer) error {
-		return withTar(open, func(tar io.Reader) error { return copyAll(ctx, &bounded{w, d.Tar}, tar) })
-	})
+	old, next, searched, err := d.findFirstLevel(ctx, base, open, &temporary, o)
 	if err != nil {
 		return err
 	}
-	next, rebuild := newSide(tar), d.Rebuild
+	rebuild := d.Rebuild
 	for level := range maxLevels {
 		if level > 0 {
-			searched += old.find(ctx)
+			searched += old.find(ctx) + next.find(ctx)
 		}
-		searched += next.find(ctx)
 		old.streams, next.streams = without(old.streams, next.streams), without(next.streams, old.streams)
 		packed, text := sizes(next.streams)
 		if len(old.streams) == 0 || packed < max(least, d.diff.Size()/20) {
@@ -120,6 +120,43 @@ func (d *Delta) openStreams(ctx context.Context, base File, open Opener, o Optio
 		d.levels, d.diff, parts = parts[:len(parts)-1], diff, files{d.diff}
 	}
 	return nil
+}
+
+var errNoStreams = errors.New("the base has no streams")
+
+// findFirstLevel finds the streams of both sides at the same time, since each search unpacks all of them on one core.
+// searched is the size of their text.
+func (d *Delta) findFirstLevel(
+	ctx context.Context, base File, open Opener, temporary *files, o Options,
+) (old, next *side, searched int64, err error) {
+	old = newSide(base)
+	var oldText, nextText int64
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error {
+		oldText = old.find(ctx)
+		if oldText == 0 {
+			return errNoStreams
+		}
+		return nil
+	})
+	g.Go(func() error {
+		select {
+		case <-old.hasSome: // otherwise the target need not be unpacked
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+		tar, err := temporary.write(o, func(w io.Writer) error {
+			return withTar(open, func(tar io.Reader) error { return copyAll(ctx, &bounded{w, d.Tar}, tar) })
+		})
+		if err != nil {
+			return err
+		}
+		next = newSide(tar)
+		nextText = next.find(ctx)
+		return nil
+	})
+	err = g.Wait()
+	return old, next, oldText + nextText, err
 }
 
 // unpackLevel unpacks the streams of both sides, and adds the list and the recipe to parts.

@@ -35,8 +35,8 @@ type stream struct {
 
 // findStreams returns the streams within some spans of a file, in order. It knows the starts of zip entries, gzip and
 // zlib, and confirms each by unpacking it. It ends when it has unpacked about budget bytes. Streams that it misses only
-// make a delta larger, so it reports no errors.
-func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64) (found []stream) {
+// make a delta larger, so it reports no errors. It calls onFound after each stream.
+func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int64, onFound func()) (found []stream) {
 	in, buf := newInflater(file), make([]byte, bufferSize)
 	for _, sp := range spans {
 		for at, end := sp.at, sp.at+sp.size; at < end && ctx.Err() == nil; {
@@ -63,6 +63,7 @@ func findStreams(ctx context.Context, file io.ReaderAt, spans []span, budget int
 				if i += header + s.size - 1; s.size >= leastStream {
 					s.sum = sum.Sum32()
 					found = append(found, s)
+					onFound()
 				}
 			}
 			at += i
