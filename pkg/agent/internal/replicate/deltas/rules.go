@@ -148,7 +148,10 @@ func (f facts) pays(size int64) bool {
 
 // downloadsDuringSearch reports whether the link carries the layer while the site searches for a base. That wastes bytes if
 // there is one, as an update of a repository usually has. But a pause makes the connections speed up a second time.
-func (f facts) downloadsDuringSearch(isUpdate bool) bool { return f.bytesAreFree() && !isUpdate }
+// isUpdate reads many manifests, so it is called only if it matters.
+func (f facts) downloadsDuringSearch(isUpdate func() bool) bool {
+	return f.bytesAreFree() && !isUpdate()
+}
 
 // awaitsBase reports whether a layer waits for its base, which is arriving with some priority and lacks some bytes. That
 // must save most of the layer's bytes, and the base must come about as soon as the layer would.

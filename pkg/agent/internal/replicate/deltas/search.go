@@ -21,7 +21,7 @@ func (a *attempt) search(ctx context.Context) (found []candidate, searched bool,
 	if isMeasured && decide(f) == takeLayer {
 		return nil, false, nil
 	}
-	isUpdate := len(a.earlierLayers(ctx, a.Request)) > 0
+	isUpdate := sync.OnceValue(func() bool { return len(a.earlierLayers(ctx, a.Request)) > 0 })
 	if !isMeasured || f.downloadsDuringSearch(isUpdate) {
 		found, searched, err = a.searchWhileDownloading(ctx, isUpdate)
 		if searched || err != nil || a.isComplete() {
@@ -37,7 +37,7 @@ func (a *attempt) search(ctx context.Context) (found []candidate, searched bool,
 
 // searchWhileDownloading downloads the layer until the link is measured. Then the rules choose one of three ways: finish the
 // download, search while it continues and stop it for a promising base, or stop it so that the caller searches.
-func (a *attempt) searchWhileDownloading(ctx context.Context, isUpdate bool) (found []candidate, searched bool, err error) {
+func (a *attempt) searchWhileDownloading(ctx context.Context, isUpdate func() bool) (found []candidate, searched bool, err error) {
 	searching, stop := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	var enough atomic.Bool
