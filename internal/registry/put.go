@@ -18,10 +18,21 @@ import (
 // and the registry has no referrers API, PutManifest also adds it to the subject's fallback tag. It may be
 // repeated.
 func (c *Client) PutManifest(ctx context.Context, repo, reference string, m Manifest) error {
+	return c.putAndList(ctx, repo, reference, m, !knownDigest(reference))
+}
+
+// MoveTag is PutManifest for a tag that the caller has just seen with another manifest or none. It does not ask again.
+// It is a function because the methods of Client are public API.
+func MoveTag(ctx context.Context, c *Client, repo, tag string, m Manifest) error {
+	return c.putAndList(ctx, repo, tag, m, false)
+}
+
+// putAndList is PutManifest. With checkTag, it first asks whether the tag has the manifest already.
+func (c *Client) putAndList(ctx context.Context, repo, reference string, m Manifest, checkTag bool) error {
 	if err := checkReference(repo, reference); err != nil {
 		return err
 	}
-	p, handled, err := c.putManifest(ctx, repo, reference, &m)
+	p, handled, err := c.putManifest(ctx, repo, reference, &m, checkTag)
 	if err != nil || p.Subject == nil || handled {
 		return err
 	}
@@ -34,19 +45,19 @@ func (c *Client) PutReferrer(ctx context.Context, repo string, m Manifest) (list
 	if err := checkReference(repo, DigestOf(m.Content)); err != nil {
 		return false, err
 	}
-	p, handled, err := c.putManifest(ctx, repo, DigestOf(m.Content), &m)
+	p, handled, err := c.putManifest(ctx, repo, DigestOf(m.Content), &m, false)
 	return handled || p.Subject == nil, err
 }
 
 // putManifest reports in handled whether the registry has processed the manifest's subject.
 func (c *Client) putManifest(ctx context.Context, repo, reference string,
-	m *Manifest) (p Parsed, handled bool, err error) {
+	m *Manifest, checkTag bool) (p Parsed, handled bool, err error) {
 	p, err = checkManifest(repo, reference, m)
 	if err != nil {
 		return p, false, err
 	}
 	err = c.withProject(ctx, repo, func() error {
-		handled, err = c.putOnce(ctx, repo, reference, *m)
+		handled, err = c.putOnce(ctx, repo, reference, *m, checkTag)
 		return err
 	})
 	return p, handled, err
@@ -71,8 +82,8 @@ func checkManifest(repo, reference string, m *Manifest) (Parsed, error) {
 }
 
 // putOnce reports whether the registry has processed the manifest's subject.
-func (c *Client) putOnce(ctx context.Context, repo, reference string, m Manifest) (subject bool, err error) {
-	if !knownDigest(reference) {
+func (c *Client) putOnce(ctx context.Context, repo, reference string, m Manifest, checkTag bool) (subject bool, err error) {
+	if checkTag {
 		shows, err := c.tagHas(ctx, repo, reference, m.Digest)
 		if err != nil || shows {
 			return false, err

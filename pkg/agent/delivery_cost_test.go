@@ -32,9 +32,9 @@ func TestCostOfSmallImage(t *testing.T) {
 
 func testCostOfSmallImage(t *testing.T, mbit int) {
 	want := map[string]imageCost{
-		"hq": {blobRequests: 4, otherRequests: 4, syncs: 2},
-		"gd": {blobRequests: 8, otherRequests: 5, syncs: 3},
-		"zj": {blobRequests: 8, otherRequests: 5, syncs: 3},
+		"hq": {blobRequests: 2, otherRequests: 4, syncs: 2},
+		"gd": {blobRequests: 7, otherRequests: 4, syncs: 3},
+		"zj": {blobRequests: 7, otherRequests: 4, syncs: 3},
 	}
 	syncs := map[string]*atomic.Int32{"hq": {}, "gd": {}, "zj": {}}
 	countSyncs := func(cfg *config.Config, e *env.Env) {
@@ -98,5 +98,34 @@ func testCostOfSmallImage(t *testing.T, mbit int) {
 	}
 	if made := sumMetric(deltasMade, hq) + sumMetric(`fanout_delta_made_total{result="unwanted"}`, hq); made > 0 {
 		t.Errorf("headquarters began %v deltas between layers that have nothing in common", made)
+	}
+}
+
+// A site does not ask its registry for each small blob. Still it must find those that came without it.
+func TestSmallBlobsThatTheRegistryHas(t *testing.T) { inWorld(t, testSmallBlobsThatTheRegistryHas) }
+
+func testSmallBlobsThatTheRegistryHas(t *testing.T) {
+	sites := start(t, spec{name: "hq", group: "hq"}, spec{name: "gd", group: "hq/gd", fake: true})
+	hq, gd := sites["hq"], sites["gd"]
+	uploadsFor := func(ref string, img registrytest.Image) (uploads int) {
+		gd.faulty.Requests()
+		gd.waitServes(ref, hq.push(ref, img))
+		for _, r := range gd.faulty.Requests() {
+			if r.Method == "POST" && strings.HasPrefix(r.Path, "/v2/shop/web/blobs/uploads") {
+				uploads++
+			}
+		}
+		return uploads
+	}
+	small := registrytest.Bytes(1, 50<<10)
+	gd.push("shop/web:earlier", registrytest.NewImage(1, small))
+	if n := uploadsFor("shop/web:1", registrytest.NewImage(2, small, registrytest.Bytes(2, 90<<10))); n != 2 {
+		t.Errorf("the first image has a new layer and a new config, and took %d uploads", n)
+	}
+
+	update := registrytest.NewImage(3, small, registrytest.Bytes(3, 60<<10), registrytest.Bytes(4, 70<<10))
+	gd.push("shop/web:by-hand", update)
+	if n := uploadsFor("shop/web:2", update); n != 0 {
+		t.Errorf("an update that the registry has took %d uploads", n)
 	}
 }

@@ -7,11 +7,8 @@ import (
 	"slices"
 	"sync"
 
-	"golang.org/x/sync/errgroup"
-
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
-	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/source"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
@@ -21,61 +18,6 @@ import (
 	"github.com/fanout-io/fanout/pkg/tracing"
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
-
-// findBlobs asks the registry for blobs of which the store knows nothing, so that no blob is fetched that is
-// there already.
-func (d *delivery) findBlobs(ctx context.Context, repo string) error {
-	var mu sync.Mutex
-	found := map[string]int64{}
-	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(wait.ParallelSteps)
-	for digest, named := range d.blobSizes {
-		if has, err := d.hasBlob(digest, d.repo, repo); err != nil || has {
-			if err != nil {
-				return err
-			}
-			continue
-		}
-		g.Go(func() error {
-			size, err := d.site.Registry.CheckBlob(gctx, repo, digest, named)
-			switch {
-			case errors.As(err, new(*causes.DamagedError)):
-				return err
-			case errors.Is(err, registry.ErrNotFound), errors.Is(err, registry.ErrUnauthorized), errors.Is(err, registry.ErrDenied):
-				return d.forgetOtherSize(repo, digest) // not there, or no permission to ask: then the upload shows it
-			case err != nil:
-				return err
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			found[digest] = size
-			return nil
-		})
-	}
-	if err := g.Wait(); err != nil {
-		return err
-	}
-	return d.site.Store.AddSizedBlobs(repo, found)
-}
-
-// forgetOtherSize forgets a blob that the store has with another size, and that the registry did not confirm.
-func (d *delivery) forgetOtherSize(repo, digest string) error {
-	size, known, err := d.site.Store.BlobSize(repo, digest)
-	if !known || size == d.blobSizes[digest] {
-		return err
-	}
-	return d.site.Store.Forget(repo, digest)
-}
-
-// hasBlob reports whether one of some repositories is known to have a blob.
-func (d *delivery) hasBlob(digest string, repos ...string) (bool, error) {
-	for _, repo := range repos {
-		if has, err := d.site.Registry.KnowsBlob(repo, digest, d.blobSizes[digest]); has || err != nil {
-			return has, err
-		}
-	}
-	return false, nil
-}
 
 // pushBlob puts a blob into the registry. It mounts the blob from another repository, or reads it from the source
 // and uploads it while it is still arriving.

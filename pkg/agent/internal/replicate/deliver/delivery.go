@@ -263,14 +263,10 @@ func (d *delivery) presentIn(plan reconcile.Plan) (n int64) {
 // The store remembers that it began: what later attempts find in the repository was fetched for this target,
 // so it is not counted.
 func (d *delivery) countPresent() error {
-	repo, digest := d.repo, d.wanted.GetTarget().GetDigest()
-	if has, err := d.site.Store.MayHold(repo, digest); err != nil || has || d.again {
+	if first, err := d.isFirstDelivery(); !first {
 		return err
 	}
-	if begun, err := d.site.Store.Marked(repo, store.Begun, digest); err != nil || begun {
-		return err
-	}
-	if err := d.site.Store.MarkManifests(repo, store.Begun, digest); err != nil {
+	if err := d.site.Store.MarkManifests(d.repo, store.Begun, d.wanted.GetTarget().GetDigest()); err != nil {
 		return err
 	}
 	d.site.Counts.Saved.WithLabelValues(telemetry.SavedPresent).Add(float64(d.present))

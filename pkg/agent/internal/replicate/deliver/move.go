@@ -141,7 +141,7 @@ func (d *delivery) putTag(ctx context.Context) error {
 		return err
 	}
 	began := time.Now()
-	put := func() error { return dr.Registry.PutManifest(ctx, d.ref.Repository, d.ref.Tag, m) }
+	put := func() error { return dr.Registry.MoveTag(ctx, d.ref.Repository, d.ref.Tag, m) }
 	if err := dr.Refs.WhilePutting(d.ref, put); err != nil {
 		return err
 	}

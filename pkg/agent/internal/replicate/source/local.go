@@ -16,7 +16,7 @@ import (
 )
 
 // Local is the content at this site: the manifests in the cache, and the registry. It owns a cache of what lies
-// under each root.
+// under each root, and one of small blobs.
 type Local struct {
 	Registry  *local.Registry // nil at a witness
 	Checks    *local.Checks
@@ -26,6 +26,7 @@ type Local struct {
 	Logger    *slog.Logger
 
 	Closures closures
+	small    smallBlobs
 }
 
 // Manifest implements Source. It asks the registry only for a manifest that this site has seen there.

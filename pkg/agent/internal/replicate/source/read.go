@@ -21,6 +21,15 @@ import (
 // store then knows that the registry has it. The manifests in the closure have no Content: it is in the
 // cache. If the manifest itself can't be read, the descriptor is nil.
 func (l *Local) ReadClosure(ctx context.Context, repo, digest string) (*catalogv1.Descriptor, registry.Closure, error) {
+	return l.readClosure(ctx, repo, digest, l.Registry.CheckBlob)
+}
+
+// blobCheck returns the size that a blob has in the registry, as local.Registry.CheckBlob does.
+type blobCheck func(ctx context.Context, repo, digest string, size int64) (int64, error)
+
+func (l *Local) readClosure(
+	ctx context.Context, repo, digest string, check blobCheck,
+) (*catalogv1.Descriptor, registry.Closure, error) {
 	var seen []string
 	get := func(ctx context.Context, digest string) (m registry.Manifest, err error) {
 		defer func() {
@@ -51,7 +60,7 @@ func (l *Local) ReadClosure(ctx context.Context, repo, digest string) (*catalogv
 		return get(ctx, below)
 	}, target)
 	if err == nil {
-		err = l.remember(ctx, repo, closure)
+		err = l.remember(ctx, repo, closure, check)
 	}
 	return target, closure, asLackError(func(yield func(registry.Manifest) bool) {
 		for _, digest := range seen {
@@ -64,7 +73,7 @@ func (l *Local) ReadClosure(ctx context.Context, repo, digest string) (*catalogv
 
 // remember checks that the registry has the blobs of a closure, and stores that the repository has the
 // closure. Foreign layers may be missing.
-func (l *Local) remember(ctx context.Context, repo string, c registry.Closure) error {
+func (l *Local) remember(ctx context.Context, repo string, c registry.Closure, check blobCheck) error {
 	var mu sync.Mutex
 	sizes := map[string]int64{}
 	g, gctx := errgroup.WithContext(ctx)
@@ -74,7 +83,7 @@ func (l *Local) remember(ctx context.Context, repo string, c registry.Closure) e
 			return
 		}
 		g.Go(func() error {
-			size, err := l.Registry.CheckBlob(gctx, repo, b.GetDigest(), b.GetSize())
+			size, err := check(gctx, repo, b.GetDigest(), b.GetSize())
 			if foreign && (errors.Is(err, registry.ErrNotFound) || err == nil && size != b.GetSize()) {
 				return nil
 			}
@@ -110,7 +119,7 @@ func (l *Local) remember(ctx context.Context, repo string, c registry.Closure) e
 func (l *Local) ReadToPublish(
 	ctx context.Context, repo, digest string,
 ) (*catalogv1.Descriptor, registry.Closure, error) {
-	target, closure, err := l.ReadClosure(ctx, repo, digest)
+	target, closure, err := l.readClosure(ctx, repo, digest, l.checkByReading)
 	if err == nil {
 		err = l.checkSizes(ctx, repo, closure)
 	}

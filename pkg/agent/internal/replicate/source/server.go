@@ -23,7 +23,6 @@ type Server struct {
 	Desired *desired.View
 
 	recent recentRoots
-	small  smallBlobs
 }
 
 // Transfer returns the gRPC server. It completes cfg with the spool and with this server's methods.

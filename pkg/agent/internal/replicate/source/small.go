@@ -18,6 +18,7 @@ import (
 
 // Many provinces ask headquarters for a new blob at the same moment. For a small blob, a request costs the registry far
 // more than its bytes do. So the agent reads such a blob once, and serves all of them from memory.
+// That one read also is the check, before an image is published, that the registry has the blob.
 
 const (
 	// smallBlob is the size of the largest blob that is kept in memory, and maxSmallBytes that of all together.
@@ -32,16 +33,27 @@ const (
 type smallBlobs struct {
 	reading wait.Locks // by key
 
-	mu    sync.Mutex
-	blobs lru.Cache[string, keptBlob] // by repository and digest
-	bytes int
+	mu       sync.Mutex
+	blobs    lru.Cache[string, *keptBlob] // by repository and digest
+	bytes    int
+	reserved int // for blobs that are being read ahead
 }
 
 type keptBlob struct {
 	content []byte
 	readAt  time.Time
+	served  bool
 }
 
+func (b *keptBlob) isFresh() bool { return time.Since(b.readAt) < smallBlobLasts }
+
+func smallKey(repo, digest string, size int64) string {
+	return fmt.Sprint(repo, "@", digest, " ", size)
+}
+
+func isSmall(size int64) bool { return size > 0 && size <= smallBlob }
+
+// get returns a blob, and notes that it was served.
 func (s *smallBlobs) get(key string) ([]byte, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -49,22 +61,55 @@ func (s *smallBlobs) get(key string) ([]byte, bool) {
 		return nil, false
 	}
 	blob, found := s.blobs.Peek(key)
-	return blob.content, found && time.Since(blob.readAt) < smallBlobLasts
+	if !found || !blob.isFresh() {
+		return nil, false
+	}
+	blob.served = true
+	return blob.content, true
 }
 
-func (s *smallBlobs) put(key string, content []byte) {
+// reserve takes room for a blob that no site has asked for yet. Such blobs get half of the cache. If that is full, the
+// sites are slower than the pushes, so a further blob would be evicted before they ask for it.
+func (s *smallBlobs) reserve(size int) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var kept []*keptBlob
+	if s.blobs != nil {
+		kept = s.blobs.Values()
+	}
+	count, bytes := 1, s.reserved+size
+	for _, blob := range kept {
+		if !blob.served && blob.isFresh() {
+			count++
+			bytes += len(blob.content)
+		}
+	}
+	if count > maxSmallBlobs/2 || bytes > maxSmallBytes/2 {
+		return false
+	}
+	s.reserved += size
+	return true
+}
+
+func (s *smallBlobs) release(size int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.reserved -= size
+}
+
+func (s *smallBlobs) put(key string, content []byte, served bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.blobs == nil {
-		evicted := func(_ string, blob keptBlob) { s.bytes -= len(blob.content) }
+		evicted := func(_ string, blob *keptBlob) { s.bytes -= len(blob.content) }
 		s.blobs = lru.NewUnlocked(maxSmallBlobs, evicted)
 	}
 	s.blobs.Remove(key)
-	s.blobs.Add(key, keptBlob{content, time.Now()})
+	s.blobs.Add(key, &keptBlob{content: content, readAt: time.Now(), served: served})
 	s.bytes += len(content)
 	for {
 		_, oldest, found := s.blobs.GetOldest()
-		if !found || s.bytes <= maxSmallBytes && time.Since(oldest.readAt) < smallBlobLasts {
+		if !found || s.bytes <= maxSmallBytes && oldest.isFresh() {
 			return
 		}
 		s.blobs.RemoveOldest()
@@ -74,16 +119,16 @@ func (s *smallBlobs) put(key string, content []byte) {
 // ReadSmall returns a whole blob of this site's registry. The error is transfer.ErrSize if the blob is not small, or if the
 // registry has other content or another size. The caller must not change the result.
 func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int64) ([]byte, error) {
-	if size <= 0 || size > smallBlob {
+	if !isSmall(size) {
 		return nil, transfer.ErrSize
 	}
-	key := fmt.Sprint(repo, "@", digest, " ", size)
-	done, err := srv.small.reading.Lock(ctx, key)
+	small, key := &srv.Local.small, smallKey(repo, digest, size)
+	done, err := small.reading.Lock(ctx, key)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
-	if content, found := srv.small.get(key); found {
+	if content, found := small.get(key); found {
 		return content, nil
 	}
 	body, err := srv.OpenBlob(ctx, repo, digest, 0, size)
@@ -98,6 +143,31 @@ func (srv *Server) ReadSmall(ctx context.Context, repo, digest string, size int6
 	if _, err := io.ReadFull(body, content); err != nil || digests.Of(content, digest) != digest {
 		return nil, transfer.ErrSize
 	}
-	srv.small.put(key, content)
+	small.put(key, content, true)
 	return content, nil
+}
+
+// checkByReading is Registry.CheckBlob for a blob that other sites are about to fetch. It keeps a small one for them.
+func (l *Local) checkByReading(ctx context.Context, repo, digest string, size int64) (int64, error) {
+	if isSmall(size) && l.small.reserve(int(size)) {
+		defer l.small.release(int(size))
+		if content, intact := l.readWhole(ctx, repo, digest, size); intact {
+			l.small.put(smallKey(repo, digest, size), content, false)
+			return size, nil
+		}
+	}
+	return l.Registry.CheckBlob(ctx, repo, digest, size) // it also finds out what is wrong
+}
+
+// readWhole returns a blob if the registry has exactly that content.
+func (l *Local) readWhole(ctx context.Context, repo, digest string, size int64) (content []byte, intact bool) {
+	body, err := l.Registry.OpenBlob(ctx, repo, digest, 0, -1)
+	if err != nil {
+		return nil, false
+	}
+	defer body.Close()
+	content = make([]byte, size+1) // the extra byte shows a file that is too long
+	n, _ := io.ReadFull(body, content)
+	content = content[:n]
+	return content, int64(n) == size && digests.Of(content, digest) == digest
 }

@@ -13,8 +13,8 @@ func TestSmallBlobs(t *testing.T) {
 		content := make([]byte, smallBlob)
 		const fit = maxSmallBytes / smallBlob
 		for n := range fit + 1 {
-			s.put(fmt.Sprint(n), content)
-			s.put(fmt.Sprint(n), content) // counts once
+			s.put(fmt.Sprint(n), content, true)
+			s.put(fmt.Sprint(n), content, true) // counts once
 		}
 		_, hasOldest := s.get("0")
 		_, hasSecond := s.get("1")
@@ -26,9 +26,37 @@ func TestSmallBlobs(t *testing.T) {
 		if _, found := s.get("1"); found {
 			t.Error("an old blob is served without a look at the registry")
 		}
-		s.put("new", content[:10])
+		s.put("new", content[:10], true)
 		if s.bytes != 10 {
 			t.Errorf("old blobs still take memory: %d bytes", s.bytes)
+		}
+	})
+}
+
+func TestSmallBlobs_Reserve(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s smallBlobs
+		content := make([]byte, smallBlob)
+		for n := range maxSmallBytes / smallBlob / 2 {
+			if !s.reserve(smallBlob) {
+				t.Fatalf("there is no room beside %d blobs", n)
+			}
+			s.put(fmt.Sprint(n), content, false)
+			s.release(smallBlob)
+		}
+		if s.reserve(smallBlob) {
+			t.Error("more blobs are read ahead, although no site fetches them")
+		}
+		s.get("0")
+		if !s.reserve(smallBlob) {
+			t.Error("a blob that a site has fetched still counts")
+		}
+		if s.reserve(smallBlob) {
+			t.Error("a blob that is being read does not count")
+		}
+		time.Sleep(smallBlobLasts)
+		if !s.reserve(smallBlob) {
+			t.Error("blobs that no site has wanted count for ever")
 		}
 	})
 }

@@ -31,12 +31,25 @@ type rescans struct {
 
 // PutManifest puts a manifest by its digest or under a tag, and notes that for AwaitRescan.
 func (r *Registry) PutManifest(ctx context.Context, repo, reference string, m registry.Manifest) error {
-	if !r.ServesAll() {
-		note := func() { r.rescans.note(&r.rescans.puts, repo+"@"+m.Digest, scanStart) }
-		note() // another worker may see the tag before the answer arrives
-		defer note()
-	}
+	defer r.notePut(repo, m.Digest)()
 	return r.Client.PutManifest(ctx, repo, reference, m)
+}
+
+// MoveTag is PutManifest for a tag that was just seen not to have the manifest.
+func (r *Registry) MoveTag(ctx context.Context, repo, tag string, m registry.Manifest) error {
+	defer r.notePut(repo, m.Digest)()
+	return registry.MoveTag(ctx, r.Client, repo, tag, m)
+}
+
+// notePut notes the start of a put, since another worker may see the tag before the answer arrives. The result notes its end.
+func (r *Registry) notePut(repo, digest string) (ended func()) {
+	note := func() {
+		if !r.ServesAll() {
+			r.rescans.note(&r.rescans.puts, repo+"@"+digest, scanStart)
+		}
+	}
+	note()
+	return note
 }
 
 // AwaitRescan waits until Harbor has had time to start the scan of a recently put image. It reports whether it has
