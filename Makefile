@@ -150,9 +150,9 @@ bench: ## measure; figures as ratios within one run
 
 ROWS ?= .
 SCALE ?= 1
-ROUNDS ?= 2
+ROUNDS ?= 3
 .PHONY: bench-release
-bench-release: ## compare the checkout with the last release, in ROWS="many|unrelated|busy|long|tiers|harbor" at SCALE=1, ROUNDS=2 times
+bench-release: ## compare the checkout with the last release, in ROWS="many|unrelated|busy|long|tiers|harbor" at SCALE=1, ROUNDS=3 times
 	$(GO) test -run '^$$' -bench '^BenchmarkRelease$$/($(ROWS))' -benchtime 1x -timeout 60m ./integration \
 		-release.rounds=$(ROUNDS) -release.scale=$(SCALE)
 

@@ -71,7 +71,7 @@ func BenchmarkDeltas(b *testing.B) {
 	for _, builder := range slices.Sorted(maps.Keys(costs)) {
 		c := costs[builder]
 		fmt.Printf("median of %d updates, %s: %.2f layer/sent, %.2f s/update\n", len(c), builder,
-			medianCost(c, updateCost.factor), medianCost(c, func(c updateCost) float64 { return c.seconds }))
+			medianOf(c, updateCost.factor), medianOf(c, func(c updateCost) float64 { return c.seconds }))
 	}
 }
 
@@ -97,15 +97,6 @@ type updateCost struct {
 
 // factor returns the size of the layer divided by the bytes on the busier link.
 func (c updateCost) factor() float64 { return float64(c.layer) / float64(max(c.links[0], c.links[1])) }
-
-func medianCost(costs []updateCost, value func(updateCost) float64) float64 {
-	var values []float64
-	for _, c := range costs {
-		values = append(values, value(c))
-	}
-	slices.Sort(values)
-	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
-}
 
 // updateLayers spares updateImage from hashing a file again.
 var updateLayers = map[string]ggcr.Layer{}

@@ -201,29 +201,33 @@ type realHarbor struct {
 	url, user, secret  string
 	addr               string // host and port
 	robotUser, robotPw string // the account that the agent uses
+	accessLog          string // a file with a line for each request; it may be empty
 }
 
 // realHarbors returns the two Harbors that the environment names. Without them, the test is skipped.
 func realHarbors(t testing.TB) (a, b *realHarbor) {
 	t.Helper()
-	get := func(which string) *realHarbor {
-		v := func(what string) string {
-			key := "FANOUT_TEST_HARBOR_" + which + "_" + what
-			s := os.Getenv(key)
-			if s == "" {
-				t.Skipf("skipped: no real Harbor to test with (%s is not set; see the comment on TestHarbor)", key)
-			}
-			return s
+	return namedHarbor(t, "A"), namedHarbor(t, "B")
+}
+
+// namedHarbor returns the Harbor that has a letter in the environment. Without it, the test is skipped.
+func namedHarbor(t testing.TB, letter string) *realHarbor {
+	t.Helper()
+	prefix := "FANOUT_TEST_HARBOR_" + letter + "_"
+	v := func(what string) string {
+		s := os.Getenv(prefix + what)
+		if s == "" {
+			t.Skipf("skipped: no real Harbor to test with (%s is not set; see the comment on TestHarbor)", prefix+what)
 		}
-		h := &realHarbor{t: t, url: strings.TrimSuffix(v("URL"), "/"), user: v("USERNAME"), secret: v("PASSWORD")}
-		u, err := url.Parse(h.url)
-		if err != nil || u.Host == "" {
-			t.Fatalf("FANOUT_TEST_HARBOR_%s_URL %q: want http://HOST[:PORT] (%v)", which, h.url, err)
-		}
-		h.addr = u.Host
-		return h
+		return s
 	}
-	return get("A"), get("B")
+	h := &realHarbor{t: t, url: strings.TrimSuffix(v("URL"), "/"), user: v("USERNAME"), secret: v("PASSWORD")}
+	u, err := url.Parse(h.url)
+	if err != nil || u.Host == "" {
+		t.Fatalf("%sURL %q: want http://HOST[:PORT] (%v)", prefix, h.url, err)
+	}
+	h.addr, h.accessLog = u.Host, os.Getenv(prefix+"ACCESS_LOG")
+	return h
 }
 
 // api sends a request to Harbor's API and decodes the response into out, unless that is nil.
@@ -491,8 +495,9 @@ func (h *realHarbor) accessories(project, repo, digest string) (digests []string
 // replicate makes Harbor itself replicate the pushes in a project to another Harbor.
 func (h *realHarbor) replicate(project string, to *realHarbor) {
 	h.t.Helper()
+	name := uniqueName("rule")
 	header := h.api("POST", "/registries", map[string]any{
-		"name": project, "type": "harbor", "url": to.url, "insecure": true,
+		"name": name, "type": "harbor", "url": to.url, "insecure": true,
 		"credential": map[string]string{"type": "basic", "access_key": to.robotUser, "access_secret": to.robotPw},
 	}, nil, http.StatusCreated)
 	registry := strings.TrimPrefix(header.Get("Location"), "/api/v2.0")
@@ -502,7 +507,7 @@ func (h *realHarbor) replicate(project string, to *realHarbor) {
 		h.t.Fatal(err)
 	}
 	header = h.api("POST", "/replication/policies", map[string]any{
-		"name": project, "enabled": true, "override": true, "dest_registry": map[string]int{"id": id}, "trigger": map[string]string{"type": "event_based"},
+		"name": name, "enabled": true, "override": true, "dest_registry": map[string]int{"id": id}, "trigger": map[string]string{"type": "event_based"},
 		"filters": []map[string]string{{"type": "name", "value": project + "/**"}},
 	}, nil, http.StatusCreated)
 	policy := strings.TrimPrefix(header.Get("Location"), "/api/v2.0")

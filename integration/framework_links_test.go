@@ -16,6 +16,25 @@ import (
 	"golang.org/x/time/rate"
 )
 
+// serveTCP listens on a loopback address until the test ends, and handles each connection in a goroutine.
+func serveTCP(t testing.TB, handle func(net.Conn)) (addr string) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = l.Close() })
+	go func() {
+		for {
+			c, err := l.Accept()
+			if err != nil {
+				return
+			}
+			go handle(c)
+		}
+	}()
+	return l.Addr().String()
+}
+
 // proxy is a link that forwards TCP. It counts the bytes that flow towards the client side, and how often a
 // connection broke that was transferring blobs.
 type proxy struct {
@@ -28,21 +47,8 @@ type proxy struct {
 }
 
 func newProxy(t testing.TB, to string) *proxy {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := &proxy{addr: l.Addr().String(), to: to}
-	t.Cleanup(func() { _ = l.Close() })
-	go func() {
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			go p.pass(c)
-		}
-	}()
+	p := &proxy{to: to}
+	p.addr = serveTCP(t, p.pass)
 	return p
 }
 
@@ -188,24 +194,12 @@ type uplink struct {
 
 func newUplink(t testing.TB, to string) *uplink {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
 	if _, _, err := net.SplitHostPort(to); err != nil {
 		to = net.JoinHostPort(to, "80")
 	}
-	u := &uplink{addr: l.Addr().String(), conns: map[net.Conn]bool{}}
-	t.Cleanup(func() { _ = l.Close(); u.cut() })
-	go func() {
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			go u.pass(c, to)
-		}
-	}()
+	u := &uplink{conns: map[net.Conn]bool{}}
+	t.Cleanup(u.cut)
+	u.addr = serveTCP(t, func(c net.Conn) { u.pass(c, to) })
 	return u
 }
 
@@ -283,22 +277,10 @@ type trunk struct {
 func throughTrunk(t testing.TB, w *trunk) func(*site) {
 	return func(s *site) {
 		w.conns = map[net.Conn]bool{}
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		w.addr, s.gate = l.Addr().String(), l.Addr().String()
-		t.Cleanup(func() { _ = l.Close(); w.sever() })
+		t.Cleanup(w.sever)
 		to := s.fabric
-		go func() {
-			for {
-				c, err := l.Accept()
-				if err != nil {
-					return
-				}
-				go w.pass(c, to)
-			}
-		}()
+		w.addr = serveTCP(t, func(c net.Conn) { w.pass(c, to) })
+		s.gate = w.addr
 	}
 }
 
@@ -345,4 +327,56 @@ func (w *trunk) restore() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.cut = false
+}
+
+// longLink forwards TCP with a rate and a delay. It needs no network namespace, so it can stand before a server that the
+// test has not started.
+type longLink struct {
+	addr  string
+	bytes atomic.Int64 // in both directions
+	delay time.Duration
+}
+
+func newLongLink(t testing.TB, to string, mbit int, roundTrip time.Duration) *longLink {
+	if _, _, err := net.SplitHostPort(to); err != nil {
+		to = net.JoinHostPort(to, "80")
+	}
+	l := &longLink{delay: roundTrip / 2}
+	limit := rate.Limit(mbit * 1e6 / 8)
+	up, down := rate.NewLimiter(limit, 64<<10), rate.NewLimiter(limit, 64<<10)
+	l.addr = serveTCP(t, func(near net.Conn) {
+		far, err := net.Dial("tcp", to)
+		if err != nil {
+			_ = near.Close()
+			return
+		}
+		go l.carry(far, near, up)
+		l.carry(near, far, down)
+	})
+	return l
+}
+
+// carry forwards one direction of a connection, and closes the receiving end afterwards.
+func (l *longLink) carry(to, from net.Conn, pace *rate.Limiter) {
+	type segment struct {
+		data []byte
+		due  time.Time
+	}
+	underway := make(chan segment, 1024)
+	go func() {
+		defer to.Close()
+		for s := range underway {
+			time.Sleep(time.Until(s.due))
+			_, _ = to.Write(s.data) // the other direction notices a closed connection
+		}
+	}()
+	defer close(underway)
+	for buf := make([]byte, 16<<10); ; {
+		n, err := from.Read(buf)
+		if err != nil || pace.WaitN(context.Background(), n) != nil {
+			return
+		}
+		l.bytes.Add(int64(n))
+		underway <- segment{bytes.Clone(buf[:n]), time.Now().Add(l.delay)}
+	}
 }

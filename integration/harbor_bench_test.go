@@ -109,40 +109,19 @@ func BenchmarkHarbor(b *testing.B) {
 	b.Logf("upload into B cut at 55 MiB of 100 MiB: %d bytes over the link, %d to B's registry", p.hq.link.down.Load()-before, p.up.up.Load()-up)
 }
 
-// BenchmarkHarborSmallImages pushes 100 small images to one real Harbor, and measures from the first push until another one
-// has them all. fanout and Harbor's own replication take turns. The core of Harbor A must listen on 127.0.0.1:8080, since
-// its replication calls it there.
-func BenchmarkHarborSmallImages(b *testing.B) {
-	secret := filepath.Join(b.TempDir(), "secret")
-	if err := os.WriteFile(secret, []byte("hush\n"), 0o600); err != nil {
-		b.Fatal(err)
+// asRobot pushes and polls as a robot that keeps its tokens. Otherwise Harbor would spend most of its time on logins.
+func (h *realHarbor) asRobot() registryAccess {
+	auth := remote.WithAuth(&authn.Basic{Username: h.robotUser, Password: h.robotPw})
+	puller, err := remote.NewPuller(auth)
+	if err != nil {
+		h.t.Fatal(err)
 	}
-	// Without the filter, the agent would also find the pushes that are meant for Harbor's replication.
-	settings := fmt.Sprintf("sweep: {interval: 1h}\nwebhook: {secretFile: %q}\npublish: {repositories: ['fanout-ours-*/**']}\n", secret)
-	p := harborPairOf(b, asInProduction(chosenAgent()), settings)
-	deliver := func(project string, connect func(project string)) workCost {
-		p.a.createProject(project, -1)
-		p.a.removeAtEnd(project)
-		p.b.removeAtEnd(project)
-		connect(project)
-		return p.testbed(b).deliver(smallImages(b, project, newSource().Uint64())...)
-	}
-	for b.Loop() {
-		theirs := deliver(uniqueName("theirs"), func(project string) { p.a.replicate(project, p.b) })
-		ours := deliver(uniqueName("ours"), func(project string) {
-			p.a.addWebhook(project, "http://"+p.hq.http+"/hooks/harbor", "hush", "Default", "PUSH_ARTIFACT")
-		})
-		b.Logf("fanout %.1f s, Harbor's replication %.1f s: %.2f ×", ours[0], theirs[0], ours[0]/theirs[0])
-	}
+	return registryAccess{h.addr, []remote.Option{auth, remote.Reuse(puller)}}
 }
 
-// testbed pushes and polls as a robot. For a user, Harbor would spend most of its time on hashing the password.
 func (p *pair) testbed(b *testing.B) testbed {
-	access := func(h *realHarbor) registryAccess {
-		return registryAccess{h.addr, []remote.Option{remote.WithAuth(&authn.Basic{Username: h.robotUser, Password: h.robotPw})}}
-	}
 	return testbed{
 		b: b, agents: []*site{p.hq, p.gd}, links: []*atomic.Int64{&p.hq.link.down},
-		source: access(p.a), targets: []registryAccess{access(p.b)},
+		source: p.a.asRobot(), targets: []registryAccess{p.b.asRobot()},
 	}
 }

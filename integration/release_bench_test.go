@@ -41,7 +41,7 @@ func BenchmarkRelease(b *testing.B) {
 	if len(rows) == 0 {
 		b.Fatal("the pattern selects no row: make help lists their names")
 	}
-	fmt.Printf("\nEach cell is checkout ÷ %s, and then both figures. Rounds: %d. Scale: %g.\n\n",
+	fmt.Printf("\nEach cell is checkout ÷ %s, and then both medians. Rounds: %d. Scale: %g.\n\n",
 		version, *releaseRounds, *releaseScale)
 	fmt.Printf("| work | time, s | on the links, MB | processor, s | peak memory, MiB |\n|---|---|---|---|---|\n%s\n\n",
 		strings.Join(rows, "\n"))
@@ -93,16 +93,9 @@ func (w releaseWork) compare(b *testing.B, programs [2]string, row int) string {
 	}
 	var cells []string
 	for figure := range workUnits {
-		checkout, release := meanFigure(costs[0], figure), meanFigure(costs[1], figure)
+		of := func(c workCost) float64 { return c[figure] }
+		checkout, release := medianOf(costs[0], of), medianOf(costs[1], of)
 		cells = append(cells, fmt.Sprintf("**%.2f** (%.4g ÷ %.4g)", checkout/release, checkout, release))
 	}
 	return strings.Join(cells, " | ")
-}
-
-func meanFigure(costs []workCost, figure int) float64 {
-	var sum float64
-	for _, c := range costs {
-		sum += c[figure]
-	}
-	return sum / float64(len(costs))
 }

@@ -3,6 +3,7 @@ package integration
 import (
 	"fmt"
 	"io"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -72,9 +73,7 @@ func (t testbed) push(parcels []parcel) {
 func (t testbed) warmUp() {
 	p := newParcel(t.b, "team/first", 1, image(t.b, 1<<10, 1))
 	t.push([]parcel{p})
-	for _, r := range t.targets {
-		t.await(r, p)
-	}
+	t.awaitAll(p)
 }
 
 // deliver measures from the start of the first push.
@@ -87,11 +86,7 @@ func (t testbed) measure(parcels []parcel, begin func()) workCost {
 	bytesBefore, cpuBefore := t.counters()
 	began := time.Now()
 	begin()
-	for _, r := range t.targets {
-		for _, p := range parcels {
-			t.await(r, p)
-		}
-	}
+	t.awaitAll(parcels...)
 	took := time.Since(began)
 	bytes, cpu := t.counters()
 	var peak int64
@@ -117,6 +112,15 @@ func (t testbed) counters() (bytes int64, cpu time.Duration) {
 		cpu += s.cpuTime()
 	}
 	return bytes, cpu
+}
+
+// awaitAll waits until all targets show some images.
+func (t testbed) awaitAll(parcels ...parcel) {
+	for _, r := range t.targets {
+		for _, p := range parcels {
+			t.await(r, p)
+		}
+	}
 }
 
 func (t testbed) await(r registryAccess, p parcel) {
@@ -169,4 +173,14 @@ func verifyBlob(ref name.Digest, options ...remote.Option) error {
 	defer blob.Close()
 	_, err = io.Copy(io.Discard, blob)
 	return err
+}
+
+// medianOf returns the median of one figure of some runs.
+func medianOf[T any](runs []T, figure func(T) float64) float64 {
+	var all []float64
+	for _, run := range runs {
+		all = append(all, figure(run))
+	}
+	slices.Sort(all)
+	return (all[(len(all)-1)/2] + all[len(all)/2]) / 2
 }
