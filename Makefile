@@ -1,7 +1,8 @@
 GO ?= go
 TOOL = $(GO) tool -modfile=tools/go.mod
-VERSION ?= $(shell git describe --tags --always --abbrev=12 --dirty 2>/dev/null || echo dev)
-LDFLAGS = -ldflags "-X main.version=$(VERSION)"
+# Without a Git tag, VERSION is empty, and the version comes from internal/version.
+VERSION ?= $(shell git describe --tags --match 'v[0-9]*' --match '[0-9]*.*' --abbrev=12 --dirty 2>/dev/null)
+LDFLAGS = $(if $(VERSION),-ldflags "-X main.version=$(VERSION)")
 BUF ?= $(TOOL) buf
 
 # The compiler, the linters and the tests are faster if they collect garbage less often. The demo and the measurements

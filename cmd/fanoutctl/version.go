@@ -1,14 +1,15 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"runtime"
-	"runtime/debug"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	buildversion "github.com/fanout-io/fanout/internal/version"
 	"github.com/fanout-io/fanout/pkg/view"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -55,12 +56,4 @@ and the exit code is still 0.`,
 	}
 }
 
-func clientVersion() string {
-	if version != "" {
-		return version
-	}
-	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
-		return info.Main.Version
-	}
-	return "unknown"
-}
+func clientVersion() string { return cmp.Or(version, buildversion.OfProgram()) }

@@ -21,13 +21,14 @@ import (
 
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/transport/deflate"
+	buildversion "github.com/fanout-io/fanout/internal/version"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tracing"
 	"github.com/fanout-io/fanout/pkg/tree"
 )
 
-// version is set by the linker, or to the version of the module after "go install".
+// version is set by the linker, or else by main to that of the source tree.
 var version = tree.Unversioned
 
 // gcPercent is the default of GOGC. Most of the heap is the catalog, which stays and has few pointers. So Go's
@@ -44,8 +45,8 @@ func main() {
 		defer runtime.KeepAlive(make([]byte, ballastSize))
 	}
 	deflate.Register()
-	if info, ok := debug.ReadBuildInfo(); ok {
-		version = versionOf(version, info.Main.Version)
+	if version == tree.Unversioned {
+		version = buildversion.OfProgram()
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
@@ -55,14 +56,6 @@ func main() {
 		fmt.Fprintln(stderr, "Error:", err)
 		os.Exit(1)
 	}
-}
-
-// versionOf returns the version that the linker has set, or else that of the module.
-func versionOf(linked, module string) string {
-	if linked != tree.Unversioned || module == "" || module == "(devel)" {
-		return linked
-	}
-	return module
 }
 
 func command(stderr io.Writer) *cobra.Command {

@@ -86,17 +86,3 @@ func TestCheck(t *testing.T) {
 	}
 	fails("another's certificate", with("hq-b"), "site/hq-b, but this is site \"hq-a\"")
 }
-
-// TestVersionOf: a program built by "go install" reports its version too.
-func TestVersionOf(t *testing.T) {
-	for _, test := range []struct{ linked, module, want string }{
-		{"v1.2.3", "v1.2.4-0.20261223-0123456789ab", "v1.2.3"},
-		{"dev", "v1.2.3", "v1.2.3"},
-		{"dev", "(devel)", "dev"},
-		{"dev", "", "dev"},
-	} {
-		if got := versionOf(test.linked, test.module); got != test.want {
-			t.Errorf("linked %q, module %q: %q, want %q", test.linked, test.module, got, test.want)
-		}
-	}
-}

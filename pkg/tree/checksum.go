@@ -80,7 +80,7 @@ func (n *Node) compareState(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case a := <-n.fsm.checksumRequests:
-			if n.cfg.Version == Unversioned {
+			if strings.HasSuffix(n.cfg.Version, Unversioned) {
 				continue
 			}
 			n.checksums.Store(&treev1.Checksums{Id: a.id, Index: a.index, Version: n.cfg.Version,

@@ -146,9 +146,7 @@ func TestChecksum_UnversionedReportsNothing(t *testing.T) {
 func testChecksumUnversionedReportsNothing(t *testing.T) {
 	f := newFabric(t)
 	hq := f.group("hq", three)
-	for _, s := range hq[:2] {
-		s.cfg.Version = tree.Unversioned
-	}
+	hq[0].cfg.Version, hq[1].cfg.Version = tree.Unversioned, "1.2.0-dev"
 	f.start(three...)
 	hq[2].publish("app", "v1", "1")
 	for range 2 {

@@ -52,7 +52,7 @@ type Config struct {
 	// Incarnation is the random ID stored in the data directory. A new data directory has a new one.
 	Incarnation string
 	// Version of the agent, shown in health. Members with the same version compare their states, except if it
-	// is [Unversioned].
+	// ends in [Unversioned], as that of an unreleased build without Git does.
 	Version string
 	// DataDir contains the directory "raft", with the raft log and its snapshots.
 	DataDir string

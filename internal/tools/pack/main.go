@@ -17,6 +17,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/version"
 )
 
 // release is what is built.
@@ -44,9 +46,10 @@ func main() {
 	}
 }
 
-// pack builds a release. A target is an architecture of Linux, or a client such as windows/amd64.
-func pack(version, dir string, targets []string) error {
-	r := release{dir: dir, version: version, commit: git("rev-parse", "HEAD")}
+// pack builds a release. A target is an architecture of Linux, or a client such as windows/amd64. An empty
+// name stands for the version of the source tree.
+func pack(name, dir string, targets []string) error {
+	r := release{dir: dir, version: name, commit: git("rev-parse", "HEAD")}
 	for _, target := range targets {
 		if system, arch, isClient := strings.Cut(target, "/"); isClient {
 			r.clients = append(r.clients, client{system, arch})
@@ -59,7 +62,10 @@ func pack(version, dir string, targets []string) error {
 		return fmt.Errorf("SOURCE_DATE_EPOCH: %w", err)
 	}
 	r.time = time.Unix(seconds, 0).UTC()
-	sortable, err := packageVersion(version, r.time)
+	if r.version == "" {
+		r.version = version.Commit{Hash: r.commit, Time: r.time, Dirty: git("status", "--porcelain") != ""}.Version()
+	}
+	sortable, err := packageVersion(r.version, r.time)
 	if err != nil {
 		return err
 	}
@@ -167,10 +173,10 @@ func (r release) completions() error {
 }
 
 // packages writes the packages for Debian and Red Hat.
-func (r release) packages(version string) error {
+func (r release) packages(sortable string) error {
 	for _, arch := range r.archs {
 		for _, format := range []string{"deb", "rpm"} {
-			env := []string{"GOFLAGS=", "ARCH=" + arch, "DIST=" + r.dir, "PACKAGE_VERSION=" + version,
+			env := []string{"GOFLAGS=", "ARCH=" + arch, "DIST=" + r.dir, "PACKAGE_VERSION=" + sortable,
 				"SOURCE_DATE_EPOCH=" + strconv.FormatInt(r.time.Unix(), 10)}
 			if _, err := run(env, goCommand(), "tool", "-modfile=tools/go.mod", "nfpm", "package",
 				"--config", "deploy/packages/nfpm.yaml", "--packager", format, "--target", r.dir); err != nil {

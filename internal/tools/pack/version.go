@@ -17,7 +17,7 @@ var (
 )
 
 // packageVersion returns the version of a package. dpkg and rpm sort it rightly: a release candidate comes before its
-// release, and a snapshot after the tag before it. Without a tag, snapshots come before all releases, sorted by time.
+// release, and a snapshot after the tag before it. Names without a number come first, sorted by time.
 func packageVersion(version string, commit time.Time) (string, error) {
 	v, changed := strings.CutSuffix(version, "-dirty")
 	tag, after := v, ""
