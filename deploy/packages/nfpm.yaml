@@ -29,6 +29,12 @@ contents:
 - {src: "${DIST}/completions/fanoutctl.zsh", dst: /usr/share/zsh/site-functions/_fanoutctl, expand: true, packager: rpm, file_info: {mode: 0644}}
 - {src: "${DIST}/licenses.txt", dst: /usr/share/doc/fanout/copyright, expand: true, file_info: {mode: 0644}}
 - {src: "${DIST}/fanout.spdx.json", dst: /usr/share/doc/fanout/fanout.spdx.json, expand: true, file_info: {mode: 0644}}
+# Messages name pages such as docs/backup.md.
+- {src: docs, dst: /usr/share/doc/fanout/docs, file_info: {mode: 0644}}
+- {src: README.md, dst: /usr/share/doc/fanout/README.md, file_info: {mode: 0644}}
+- {src: README.zh-CN.md, dst: /usr/share/doc/fanout/README.zh-CN.md, file_info: {mode: 0644}}
+- {src: CHANGELOG.md, dst: /usr/share/doc/fanout/CHANGELOG.md, file_info: {mode: 0644}}
+- {src: SECURITY.md, dst: /usr/share/doc/fanout/SECURITY.md, file_info: {mode: 0644}}
 scripts:
   preinstall: deploy/packages/preinstall.sh
   postinstall: deploy/packages/postinstall.sh
