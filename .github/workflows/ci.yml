@@ -1,0 +1,62 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "23 3 * * 1" # vulnerabilities are also found in code that has not changed
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  check:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    # .ci/run installs Debian's packages, and some tests create namespaces or keep their files in memory.
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init --tmpfs /dev/shm:exec,size=4g
+    env:
+      GOCACHE: /go/cache
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # the tests build the last release
+          persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 22
+      - name: Prepare
+        id: prepare
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          echo "go=$(go env GOVERSION)" >> "$GITHUB_OUTPUT"
+          echo "week=$(date +%G-%V)" >> "$GITHUB_OUTPUT"
+      # A saved cache never changes, so each week saves a new one.
+      - uses: actions/cache@v5
+        with:
+          path: |
+            /go/cache
+            /go/pkg/mod
+          key: ${{ steps.prepare.outputs.go }}-${{ steps.prepare.outputs.week }}-${{ hashFiles('**/go.sum') }}
+          restore-keys: ${{ steps.prepare.outputs.go }}-
+      - run: .ci/run
+
+  vulnerabilities:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          check-latest: true
+      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./cmd/...
