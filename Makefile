@@ -16,7 +16,7 @@ help: ## show this list
 .PHONY: build
 build: ## build fanoutd and fanoutctl into bin/
 	@mkdir -p bin
-	$(FAST) $(GO) build $(LDFLAGS) -o bin/ ./cmd/...
+	$(FAST) $(GO) build -buildvcs=auto $(LDFLAGS) -o bin/ ./cmd/...
 
 ARCHS ?= amd64 arm64
 CLIENTS ?= windows/amd64 darwin/arm64

@@ -25,6 +25,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/testing/ramdisk"
 	"github.com/fanout-io/fanout/internal/testing/testcache"
+	"github.com/fanout-io/fanout/internal/version"
 	"github.com/fanout-io/fanout/pkg/agent"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/tree"
@@ -170,7 +171,7 @@ func serveAgent(file string) error {
 		return err
 	}
 	opts := hurry
-	opts.Version, opts.Logger = "dev", slog.New(slog.NewJSONHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	opts.Version, opts.Logger = version.Number, slog.New(slog.NewJSONHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	a, err := agent.New(cfg, opts)
 	if err != nil {
 		return err
