@@ -56,7 +56,7 @@ func TestSmallBlobs_Reserve(t *testing.T) {
 		}
 		time.Sleep(smallBlobLasts)
 		if !s.reserve(smallBlob) {
-			t.Error("blobs that no site has wanted count for ever")
+			t.Error("blobs that no site has wanted still count after their lifetime")
 		}
 	})
 }
