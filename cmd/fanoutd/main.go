@@ -37,12 +37,23 @@ const gcPercent = 50
 
 // A ballast makes the heap seem larger. A city's heap has only a few megabytes, so it would be collected many times a second
 // during a delivery. The ballast is never written, and takes no memory. It lets about half its size of garbage pile up.
-const ballastSize = 32 << 20
+const ballastSize, ballastPiece = 32 << 20, 128 << 10
+
+// newBallast allocates the ballast in pieces. If an allocation begins in memory that was used before, Go writes zeros to
+// all of it, so it takes memory after all.
+func newBallast() [][]byte {
+	pieces := make([][]byte, ballastSize/ballastPiece)
+	for i := range pieces {
+		pieces[i] = make([]byte, ballastPiece)
+	}
+	return pieces
+}
 
 func main() {
 	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(-1) // or the growing ballast causes several collections
+		defer runtime.KeepAlive(newBallast())
 		debug.SetGCPercent(gcPercent)
-		defer runtime.KeepAlive(make([]byte, ballastSize))
 	}
 	deflate.Register()
 	if version == tree.Unversioned {
