@@ -33,8 +33,8 @@ func TestCostOfSmallImage(t *testing.T) {
 func testCostOfSmallImage(t *testing.T, mbit int) {
 	want := map[string]imageCost{
 		"hq": {blobRequests: 2, otherRequests: 4, syncs: 2},
-		"gd": {blobRequests: 7, otherRequests: 4, syncs: 3},
-		"zj": {blobRequests: 7, otherRequests: 4, syncs: 3},
+		"gd": {blobRequests: 8, otherRequests: 4, syncs: 3},
+		"zj": {blobRequests: 8, otherRequests: 4, syncs: 3},
 	}
 	syncs := map[string]*atomic.Int32{"hq": {}, "gd": {}, "zj": {}}
 	countSyncs := func(cfg *config.Config, e *env.Env) {
@@ -101,7 +101,7 @@ func testCostOfSmallImage(t *testing.T, mbit int) {
 	}
 }
 
-// A site does not ask its registry for each small blob. Still it must find those that came without it.
+// A site finds the blobs that came into its registry without it, even small ones.
 func TestSmallBlobsThatTheRegistryHas(t *testing.T) { inWorld(t, testSmallBlobsThatTheRegistryHas) }
 
 func testSmallBlobsThatTheRegistryHas(t *testing.T) {
@@ -127,5 +127,11 @@ func testSmallBlobsThatTheRegistryHas(t *testing.T) {
 	gd.push("shop/web:by-hand", update)
 	if n := uploadsFor("shop/web:2", update); n != 0 {
 		t.Errorf("an update that the registry has took %d uploads", n)
+	}
+
+	tiny := registrytest.Bytes(5, 1<<10)
+	gd.push("shop/web:other", registrytest.NewImage(4, tiny))
+	if n := uploadsFor("shop/web:3", registrytest.NewImage(5, small, tiny, registrytest.Bytes(6, 80<<10))); n != 2 {
+		t.Errorf("an update whose smallest layer the registry has took %d uploads, want 2", n)
 	}
 }
