@@ -31,6 +31,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/traffic"
+	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deltas"
@@ -167,6 +168,7 @@ type Agent struct {
 	sharing          *sharing.Detector
 	overview         *overview.Overview
 	recorder         *episodes.Recorder
+	notify           *notify.Targets
 	ranUntil         time.Time // when the agent last ran before this start; zero if that is not known
 	deliverer        *deliver.Deliverer
 	publisher        *publish.Publisher

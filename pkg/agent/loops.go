@@ -16,7 +16,7 @@ func (a *Agent) loops() []loop {
 		a.runWithCatalog, a.health.Run, a.follower.FollowRoster, a.loader.Run, a.watchFaults, a.space.Run,
 		a.recorder.Run,
 	}
-	acting := []loop{a.rollouts.Run, a.applyInitialAccess}
+	acting := []loop{a.rollouts.Run, a.notify.Run, a.applyInitialAccess}
 	if a.env.Clock != nil {
 		checker := &timesync.Checker{
 			Config: a.Config, Clock: a.env.Clock, Node: a.member, Router: a.router, Changed: a.clockChanged, Logger: a.Logger,

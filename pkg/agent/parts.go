@@ -10,6 +10,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
+	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/audit"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deliver"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/deltas"
@@ -123,6 +124,10 @@ func (a *Agent) buildSources(neighbors *source.Neighbors) (err error) {
 }
 
 func (a *Agent) buildHistory() (err error) {
+	a.notify, err = notify.New(a.Config, a.env, a.Store, a.Logger, a.Metrics)
+	if err != nil {
+		return err
+	}
 	a.sharing, err = sharing.Open(sharing.Deps{
 		Config: a.Config, Node: a.member, Router: a.router, Registry: a.registry, Checks: a.Checks, Store: a.Store,
 		Desired: a.desired, Logger: a.Logger,
@@ -145,6 +150,7 @@ func (a *Agent) buildHistory() (err error) {
 	})
 	a.recorder = &episodes.Recorder{
 		Config: a.Config, Env: a.env, Node: a.Node, Overview: a.overview, Events: a.Events, Logger: a.Logger, RanUntil: a.ranUntil,
+		Notify: a.notify, Suspended: a.member.Suspended,
 	}
 	return err
 }

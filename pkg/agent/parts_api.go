@@ -23,9 +23,9 @@ import (
 func (a *Agent) buildRollouts(promotions *desired.Promotions) (err error) {
 	c := rollout.Config{
 		Group: a.Config.Group, Headquarters: a.Config.Headquarters(),
-		Rollouts: a.Config.Rollouts, Notify: a.Config.Notify, AskRunning: a.clusters.Ask,
+		Rollouts: a.Config.Rollouts, Notify: a.notify, AskRunning: a.clusters.Ask,
 		Node: a.member, Store: a.Store, Router: a.router, Promotions: promotions, AskReceipts: a.overview.AskReceipts,
-		Values: a.Store, Events: a.Events, Logger: a.Logger, Metrics: a.Metrics, Tracer: a.Tracer, Env: a.env,
+		Events: a.Events, Logger: a.Logger, Metrics: a.Metrics, Tracer: a.Tracer, Env: a.env,
 	}
 	if a.Config.Trust.Records == "signed" && a.Identity != nil {
 		c.VerifySigned = a.Identity.VerifySigned

@@ -276,13 +276,16 @@ type Webhook struct {
 	SecretFile string `yaml:"secretFile"`
 }
 
-// Notify is an address that receives notifications about rollouts, or the file with that address, and the file with the
-// secret that signs them. Format is cloudevents, or a chat: slack, feishu, dingtalk, wecom or teams.
+// Notify is an address that receives notifications, or the file with that address, and the file with the secret that
+// signs them. Format is cloudevents, or a chat: slack, feishu, dingtalk, wecom or teams. About is rollouts, problems or all;
+// empty means rollouts. Group limits them to a group and those below it.
 type Notify struct {
 	URL        string `yaml:"url"`
 	URLFile    string `yaml:"urlFile"`
 	Format     string `yaml:"format"`
 	SecretFile string `yaml:"secretFile"`
+	About      string `yaml:"about"`
+	Group      string `yaml:"group"`
 }
 
 // Rollouts limits what rollouts do at headquarters. Checks lists the origins that the checks of plans may ask; nil

@@ -113,6 +113,8 @@ func TestParseNamesKeyLineAndMend(t *testing.T) {
 		{"notify with a secret too many", embedded + "notify: [{url: 'http://h', format: slack, secretFile: s}]\n", `f.yaml:9: notify: slack needs no secretFile`},
 		{"notify nowhere", embedded + "notify: [{url: '127.0.0.1:9', secretFile: s}]\n", `f.yaml:9: notify: "127.0.0.1:9" is not a valid address`},
 		{"notify with a password", embedded + "notify: [{url: 'http://u:p@h/', secretFile: s}]\n", `f.yaml:9: notify: the address at h contains a user`},
+		{"notify about something else", embedded + "notify: [{urlFile: f, format: slack, about: problem}]\n", `f.yaml:9: notify: about is "problem"`},
+		{"notify for half a path", embedded + "notify: [{urlFile: f, format: slack, group: gd}]\n", `f.yaml:9: notify: group "gd" is not hq or a group below it`},
 		{"notify twice", embedded + "notify: [{url: 'http://h', secretFile: s}, {url: 'http://h', secretFile: s}]\n", `f.yaml:9: notify: "http://h" is listed twice`},
 		{"notify with two addresses", embedded + "notify: [{url: 'http://h', urlFile: f, format: slack}]\n", `f.yaml:9: notify: has both url and urlFile f; remove one of them`},
 		{"notify with one file twice", embedded + "notify: [{urlFile: f, format: slack}, {urlFile: f, format: teams}]\n", `f.yaml:9: notify: "f" is listed twice`},

@@ -11,10 +11,11 @@ import (
 	"github.com/fanout-io/fanout/internal/auth/origin"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
 )
 
-// maxNotify is the largest number of addresses for notifications.
-const maxNotify = 16
+// maxNotify is the largest number of addresses for notifications. Each province may have its own.
+const maxNotify = 100
 
 // Whether notifications are signed. Formats without signatures have a secret in their address.
 const (
@@ -64,9 +65,6 @@ func (c *Config) validateChecks(v *validator) {
 }
 
 func (c *Config) validateNotify(v *validator) {
-	if len(c.Notify) > 0 && !c.Headquarters() {
-		v.fail("notify", "is only for headquarters, which runs the rollouts; remove it")
-	}
 	if len(c.Notify) > maxNotify {
 		v.fail("notify", "has %d addresses; write at most %d", len(c.Notify), maxNotify)
 	}
@@ -85,6 +83,7 @@ func (c *Config) validateNotify(v *validator) {
 			v.fail("notify", "%q is listed twice; remove one of them", to)
 		}
 		seen[to] = true
+		c.validateNotifyFilter(v, n)
 		switch secret, known := notifyFormats[cmp.Or(n.Format, "cloudevents")]; {
 		case !known:
 			v.fail("notify", "%q is not a format; write one of %s", n.Format, strings.Join(slices.Sorted(maps.Keys(notifyFormats)), ", "))
@@ -97,6 +96,20 @@ func (c *Config) validateNotify(v *validator) {
 }
 
 // notifiable reports whether notifications can be sent to an address.
+// validateNotifyFilter checks what an address asks for.
+func (c *Config) validateNotifyFilter(v *validator, n Notify) {
+	switch {
+	case !slices.Contains([]string{"", "rollouts", "problems", "all"}, n.About):
+		v.fail("notify", "about is %q; write rollouts, problems or all", n.About)
+	case n.About != "problems" && !c.Headquarters():
+		v.fail("notify", "is only for headquarters if it is about rollouts; write about: problems, or remove it")
+	}
+	isBelow := grouppath.Valid(n.Group) && grouppath.Within(n.Group, c.Group)
+	if n.Group != "" && !isBelow {
+		v.fail("notify", "group %q is not %s or a group below it; write its whole path, such as %s/east", n.Group, c.Group, c.Group)
+	}
+}
+
 func notifiable(u *url.URL) bool { return u.Host != "" && (u.Scheme == "http" || u.Scheme == "https") }
 
 // Address returns where the notifications go. A file is read each time, since it may change.

@@ -8,15 +8,14 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"strings"
 	"time"
-	"unicode"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -176,7 +175,7 @@ func get(ctx context.Context, client *http.Client, url string, limit time.Durati
 	case errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("no answer within %s", limit.Round(100*time.Millisecond))
 	}
-	return errors.New(oneLine(failure(withoutURL(err))))
+	return errors.New(oneLine(failure(wording.WithoutURL(err))))
 }
 
 // failure describes why a check got no status. Everybody can read it, so it quotes nothing of what was answered: errors
@@ -195,18 +194,4 @@ func failure(err error) string {
 }
 
 // oneLine makes one short line of a text from outside.
-func oneLine(s string) string { return oneLineUpTo(s, maxCheckText) }
-
-func oneLineUpTo(s string, most int) string {
-	s = strings.Map(func(r rune) rune {
-		if !unicode.IsPrint(r) || r == unicode.ReplacementChar {
-			return ' '
-		}
-		return r
-	}, strings.ToValidUTF8(s, " "))
-	s = strings.Join(strings.Fields(s), " ")
-	if r := []rune(s); len(r) > most {
-		return string(r[:most-1]) + "…"
-	}
-	return s
-}
+func oneLine(s string) string { return phrase.OneLine(s, maxCheckText) }

@@ -10,9 +10,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/transport/redial/redialtest"
 	"github.com/fanout-io/fanout/pkg/agent/internal/testing/agenttest"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -190,5 +192,19 @@ func TestAllowedChecks(t *testing.T) {
 	}
 	if err := AllowedChecks(nil, catalog.GateLevel, judged); err == nil || !strings.Contains(err.Error(), "add http://a to rollouts.checks") {
 		t.Errorf("answers are judged without a list: %v", err)
+	}
+}
+
+// TestDeadConnection: gates never meet a connection that died since their last request.
+func TestDeadConnection(t *testing.T) {
+	t.Parallel()
+	s := redialtest.New(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	client := newCheckClient(nil, nil)
+	client.Transport.(*allowedTransport).RoundTripper.(*http.Transport).TLSClientConfig = s.Client().Transport.(*http.Transport).TLSClientConfig
+	for range 2 {
+		if passed, detail := ask(t.Context(), client, s.URL, 20*time.Second); !passed {
+			t.Fatal(detail)
+		}
+		s.FailOver()
 	}
 }

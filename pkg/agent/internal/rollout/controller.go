@@ -15,6 +15,7 @@ import (
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/plan"
@@ -231,7 +232,7 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		group := o.group(r, g)
 		c.passFreezes(ctx, o, r, g, group)
 		c.addRunning(o, r, g, group)
-		group.Reason = oneLineUpTo(group.GetReason(), maxGroupReason)
+		group.Reason = phrase.OneLine(group.GetReason(), maxGroupReason)
 		seen.Groups = append(seen.Groups, group)
 	}
 	if c.skipWatched(ctx, r, seen.GetGroups()) {

@@ -9,6 +9,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -44,7 +45,7 @@ func logStep(logger *slog.Logger, s Step) {
 		logger.Info("a rollout started")
 		return
 	}
-	logger.Info("a rollout changed its phase", "reason", oneLineUpTo(withoutPaths(s.rollout, reason), maxMessageReason))
+	logger.Info("a rollout changed its phase", "reason", phrase.OneLine(withoutPaths(s.rollout, reason), maxMessageReason))
 }
 
 var addressPath = regexp.MustCompile(`(https?://[^/?#\s]+)[/?#]\S*`)

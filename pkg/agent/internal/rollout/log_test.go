@@ -10,6 +10,7 @@ import (
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -26,7 +27,7 @@ func TestLog(t *testing.T) {
 			}
 			return a
 		}}))
-		r := &Runner{Config: Config{Group: "hq", Logger: logger, Events: &events{}}}
+		r := &Runner{Config: Config{Group: "hq", Logger: logger, Events: &events{}, Notify: &notify.Targets{}}}
 		finder := newStepFinder(func(s Step) { r.reportStep(s, nil) })
 		finder.Update(f.catalog())
 		logs := func(want ...string) {

@@ -5,7 +5,6 @@ package rollout
 import (
 	"context"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -17,6 +16,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/member"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/naming"
@@ -33,18 +33,11 @@ type Events interface {
 	AddSentence(kind, reason string, refs []string, message *sentence.Sentence, full string)
 }
 
-// Values stores small values across restarts. ReadValue leaves v unchanged if the key is missing.
-type Values interface {
-	ReadValue(key string, v any) error
-	WriteValue(key string, v any) error
-}
-
 // Config has everything that a Runner needs.
 type Config struct {
 	Group        string // this site's group
 	Headquarters bool   // Run does nothing in other groups
 	Rollouts     config.Rollouts
-	Notify       []config.Notify
 
 	Node       *member.Member
 	Router     *route.Router
@@ -57,8 +50,8 @@ type Config struct {
 	// VerifySigned verifies the signature of receipts. If it is nil, rollouts require no receipts.
 	VerifySigned func(message, signature []byte, certificates [][]byte) (identity.ID, error)
 
-	Env     *env.Env // has the clock, and reaches the addresses of checks and notifications
-	Values  Values
+	Env     *env.Env // has the clock, and reaches the addresses of checks
+	Notify  *notify.Targets
 	Events  Events
 	Logger  *slog.Logger
 	Metrics prometheus.Registerer
@@ -66,29 +59,18 @@ type Config struct {
 }
 
 // Runner runs the rollouts while this agent is the root of headquarters. Everything that the next root needs is
-// in the catalog. The Runner itself owns only the notifications that wait to be sent.
+// in the catalog.
 type Runner struct {
 	Config
 
-	gauges    *gauges
-	notifiers []*notifier
+	gauges *gauges
 }
 
-// New registers the metrics and loads the chat messages that are still waiting. It starts nothing.
+// New registers the metrics. It starts nothing.
 func New(c Config) (r *Runner, err error) {
 	r = &Runner{Config: c}
 	if r.gauges, err = newGauges(r.Metrics); err != nil {
 		return nil, err
-	}
-	if r.notifiers, err = newNotifiers(r.Env, r.Notify, r.Logger, r.Metrics); err != nil {
-		return nil, err
-	}
-	for _, n := range r.notifiers {
-		if n.isChat() {
-			if err := r.keepWaiting(n); err != nil {
-				return nil, err
-			}
-		}
 	}
 	return r, nil
 }
@@ -100,13 +82,6 @@ func (r *Runner) Run(ctx context.Context) {
 	}
 	changed, stop := r.Node.WatchRoster()
 	defer stop()
-	var chatting sync.WaitGroup
-	defer chatting.Wait()
-	for _, n := range r.notifiers {
-		if n.isChat() {
-			chatting.Go(func() { n.Run(ctx) })
-		}
-	}
 	for {
 		if term, ok := r.Node.RootContext(ctx); ok {
 			r.runTerm(term)
@@ -150,13 +125,7 @@ func (r *Runner) runTerm(ctx context.Context) {
 	freezes := freezeReporter{}
 	archive := &archiver{propose: r.Node.Change, logger: r.Logger}
 	defer r.gauges.reset()
-	var notifying sync.WaitGroup
-	defer notifying.Wait()
-	for _, n := range r.notifiers {
-		if !n.isChat() {
-			notifying.Go(func() { n.Run(ctx) })
-		}
-	}
+	defer r.Notify.EndTerm()
 	c.Run(ctx, changed, health, func(snap *catalog.Snapshot) {
 		freezes.update(r.Env.Now(), r.Group, func() []*treev1.GroupHealth { return r.Node.Health().Groups }, r.Events)
 		r.gauges.update(snap.Rollouts())

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/internal/text/sentence"
+	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -48,7 +49,7 @@ func (f *StepFinder) Update(snap *catalog.Snapshot) {
 	if f.began.IsZero() || snap.Clock().Before(f.began) { // the clock was turned back, and the steps with it
 		clear(f.last)
 		f.began = snap.Clock()
-		for _, r := range endedSince(snap, f.began.Add(-noticeAge)) {
+		for _, r := range endedSince(snap, f.began.Add(-notify.StepAge)) {
 			f.update(r)
 		}
 	}
@@ -82,7 +83,7 @@ func endedSince(snap *catalog.Snapshot, since time.Time) (out []*catalogv1.Rollo
 func (f *StepFinder) update(r *catalogv1.Rollout) {
 	last := f.last[r.GetId()]
 	if last == nil {
-		last = &stepPlace{at: f.began.Add(-noticeAge), told: map[string]bool{}}
+		last = &stepPlace{at: f.began.Add(-notify.StepAge), told: map[string]bool{}}
 		f.last[r.GetId()] = last
 	}
 	for i, id := range stepIDs(r) {
@@ -219,12 +220,10 @@ func (r *Runner) reportStep(s Step, members []*catalogv1.Member) {
 		}
 		r.Events.AddSentence(kind, StepReason(s.Kind), refs, s.eventMessage(members), "")
 	}
-	message := messageOf(s, r.Env.Now())
-	for _, n := range r.notifiers {
-		n.Add(cloudEvent{
-			SpecVersion: "1.0", ID: s.Id, Source: "/fanout/" + r.Group, Type: "io.fanout.rollout." + s.Kind,
-			Subject: ro.GetId(), Time: s.step.GetAt().AsTime(),
-			DataContentType: "application/json", Data: data,
-		}, message)
+	var groups []string
+	for _, g := range ro.GetGroups() {
+		groups = append(groups, g.GetGroup())
 	}
+	event := notify.Event{ID: s.Id, Type: "io.fanout.rollout." + s.Kind, Subject: ro.GetId(), Time: s.step.GetAt().AsTime(), Data: data}
+	r.Notify.AddStep(event, messageOf(s, r.Env.Now()), groups)
 }

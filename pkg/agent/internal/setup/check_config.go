@@ -55,7 +55,7 @@ func Warnings(cfg *config.Config) []config.Warning {
 	for _, n := range cfg.Notify {
 		if _, err := n.Address(); err != nil {
 			warnings = append(warnings, config.Warning{Fix: "correct that file; it is read for each notification", Problem: fmt.Sprintf(
-				"rollouts are not reported: %v", err)})
+				"notifications are not sent: %v", err)})
 		}
 	}
 	if dir := cfg.Authority.Dir; dir != "" {

@@ -61,7 +61,9 @@ type Episode struct {
 	// end of the last occurrence. Absent while it lasts.
 	End *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=end,proto3" json:"end,omitempty"`
 	// pause_seconds is the sum of the pauses between the occurrences.
-	PauseSeconds  float64 `protobuf:"fixed64,18,opt,name=pause_seconds,json=pauseSeconds,proto3" json:"pause_seconds,omitempty"`
+	PauseSeconds float64 `protobuf:"fixed64,18,opt,name=pause_seconds,json=pauseSeconds,proto3" json:"pause_seconds,omitempty"`
+	// notified means that the targets of notify were told of the problem, and not yet of its end.
+	Notified      bool `protobuf:"varint,19,opt,name=notified,proto3" json:"notified,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -222,6 +224,13 @@ func (x *Episode) GetPauseSeconds() float64 {
 	return 0
 }
 
+func (x *Episode) GetNotified() bool {
+	if x != nil {
+		return x.Notified
+	}
+	return false
+}
+
 // NoteEpisodes changes the history of problems.
 type NoteEpisodes struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -281,7 +290,7 @@ var File_fanout_catalog_v1_episode_proto protoreflect.FileDescriptor
 
 const file_fanout_catalog_v1_episode_proto_rawDesc = "" +
 	"\n" +
-	"\x1ffanout/catalog/v1/episode.proto\x12\x11fanout.catalog.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf7\x04\n" +
+	"\x1ffanout/catalog/v1/episode.proto\x12\x11fanout.catalog.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x93\x05\n" +
 	"\aEpisode\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\tR\aproblem\x12\x14\n" +
@@ -303,7 +312,8 @@ const file_fanout_catalog_v1_episode_proto_rawDesc = "" +
 	"\n" +
 	"last_start\x18\x10 \x01(\v2\x1a.google.protobuf.TimestampR\tlastStart\x12,\n" +
 	"\x03end\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\x03end\x12#\n" +
-	"\rpause_seconds\x18\x12 \x01(\x01R\fpauseSeconds\x1a7\n" +
+	"\rpause_seconds\x18\x12 \x01(\x01R\fpauseSeconds\x12\x1a\n" +
+	"\bnotified\x18\x13 \x01(\bR\bnotified\x1a7\n" +
 	"\tArgsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"Z\n" +

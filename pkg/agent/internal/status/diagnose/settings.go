@@ -66,7 +66,7 @@ func registrySettings(c *config.Config) map[string]string {
 // leaderSettings returns the settings of a member that should be equal at all of them.
 func leaderSettings(c *config.Config, sharesStorage bool) map[string][]string {
 	out := map[string][]string{"oidc": {c.OIDC.Issuer, c.OIDC.ClientID, c.OIDC.UsernameClaim, c.OIDC.TeamsClaim},
-		"trust.records": {c.Trust.Records}}
+		"trust.records": {c.Trust.Records}, "notify": notifySettings(c)}
 	if sharesStorage {
 		out["holds.staged"] = []string{c.Holds.Staged}
 	}
@@ -81,16 +81,25 @@ func leaderSettings(c *config.Config, sharesStorage bool) map[string][]string {
 	if c.Authority.Dir != "" {
 		out["authority.lifetime"] = []string{c.Authority.Lifetime.String()}
 	}
-	var logins, notify []string
+	var logins []string
 	for _, l := range c.Rollouts.Logins {
 		logins = append(logins, l.URL+" "+l.Username)
 	}
-	for _, n := range c.Notify {
-		address, _ := n.Address() // checkConfig reports a file that can't be read
-		notify = append(notify, address)
-	}
-	out["rollouts.logins"], out["notify"] = slices.Sorted(slices.Values(logins)), slices.Sorted(slices.Values(notify))
+	out["rollouts.logins"] = slices.Sorted(slices.Values(logins))
 	return out
+}
+
+// notifySettings returns a line for each target of notify.
+func notifySettings(c *config.Config) (targets []string) {
+	for _, n := range c.Notify {
+		target, _ := n.Address()            // checkConfig reports a file that can't be read
+		if n.About != "" || n.Group != "" { // without them, the line equals that of older versions
+			target += " " + n.About + " " + n.Group
+		}
+		targets = append(targets, target)
+	}
+	slices.Sort(targets)
+	return targets
 }
 
 // compareSettings adds a check to the answer of a member if a setting differs from that of the first member that

@@ -47,9 +47,10 @@ type journal struct {
 	bytes    int                 // of all episodes
 	number   uint64              // the highest so far
 
-	origins map[string]*episode // by group
-	recent  map[string]*track   // by problem
-	looked  time.Time           // the last call of update
+	origins map[string]*episode     // by group
+	recent  map[string]*track       // by problem
+	looked  time.Time               // the last call of update
+	present map[string]view.Problem // what that call has seen, by the problem of its episode
 }
 
 // track follows a problem until samePause after its end. Its episode has no number while it is not notable.
@@ -113,21 +114,21 @@ func (j *journal) noteGap(from, to time.Time) {
 func (j *journal) update(tree view.Tree, problems []view.Problem, now time.Time) (news []*episode) {
 	j.noteOrigins(tree, now)
 	j.sight.update(tree, problems, now)
-	present := map[string]bool{}
+	j.present = map[string]view.Problem{}
 	for _, p := range problems {
 		e := j.describe(p)
 		worthRecording := p.Severity != view.SeverityAdvice && j.sight.believes(e)
-		if !worthRecording || present[e.GetProblem()] {
+		if !worthRecording || j.isPresent(e.GetProblem()) {
 			continue
 		}
-		present[e.GetProblem()] = true
+		j.present[e.GetProblem()] = p
 		if j.observe(e, j.startOf(p, e, now), now) {
 			news = append(news, e)
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(j.recent)) {
 		switch t := j.recent[id]; {
-		case present[id]:
+		case j.isPresent(id):
 		case t.isOver(now):
 			delete(j.recent, id)
 		case t.episode.GetEnd() != nil:
@@ -143,6 +144,11 @@ func (j *journal) update(tree view.Tree, problems []view.Problem, now time.Time)
 	}
 	j.looked = now
 	return news
+}
+
+func (j *journal) isPresent(problem string) bool {
+	_, found := j.present[problem]
+	return found
 }
 
 // describe returns a problem as an episode without times.
@@ -187,7 +193,7 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 	}
 	old := t.episode
 	e.Number, e.Count, e.PauseSeconds = old.GetNumber(), old.GetCount(), old.GetPauseSeconds()
-	e.Start, e.LastStart = old.GetStart(), old.GetLastStart()
+	e.Start, e.LastStart, e.Notified = old.GetStart(), old.GetLastStart(), old.GetNotified()
 	e.Affected = slices.Compact(slices.Sorted(slices.Values(slices.Concat(old.GetAffected(), e.GetAffected()))))
 	switch {
 	case old == nil:

@@ -28,8 +28,8 @@ func treeOf(province, city string) (t view.Tree) {
 	return t
 }
 
-// play follows steps such as "60 ok quota", which are seconds and two states, and returns the episodes with their seconds.
-func play(script string) string {
+// follow follows steps such as "60 ok quota", which are seconds and two states. It calls looked after each second.
+func follow(script string, looked func(*journal, time.Time)) *journal {
 	now := evening
 	j := newJournal("hq", nil, now)
 	for step := range strings.SplitSeq("100 ok ok, "+script, ", ") {
@@ -45,9 +45,16 @@ func play(script string) string {
 		}
 		for t := treeOf(province, city); seconds > 0; seconds-- {
 			j.update(t, t.Problems(), now)
+			looked(j, now)
 			now = now.Add(time.Second)
 		}
 	}
+	return j
+}
+
+// play follows a script, and returns the episodes with their seconds.
+func play(script string) string {
+	j := follow(script, func(*journal, time.Time) {})
 	var out []string
 	for _, e := range slices.DeleteFunc(j.all(), isOrigin) {
 		text := fmt.Sprintf("%s %s x%d %d-", e.GetSite(), e.GetCause(), e.GetCount(), e.GetStart().GetSeconds()-evening.Unix())

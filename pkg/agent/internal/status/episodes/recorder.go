@@ -18,6 +18,7 @@ import (
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/names/grouppath"
 	"github.com/fanout-io/fanout/internal/wait"
+	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 	"github.com/fanout-io/fanout/pkg/agent/internal/telemetry"
 	"github.com/fanout-io/fanout/pkg/catalog"
@@ -45,11 +46,15 @@ type Recorder struct {
 	Overview *overview.Overview
 	Events   *telemetry.Events
 	Logger   *slog.Logger
+	Notify   *notify.Targets
+	// Suspended reports whether this is a headquarters that must not act, such as one that was replaced.
+	Suspended func() bool
 	// RanUntil is when this agent last ran before its start; zero if that is not known.
 	RanUntil time.Time
 
-	covered time.Time                  // when the group was last known to have a leader
-	current atomic.Pointer[[]*episode] // of the journal; nil unless this agent leads
+	covered  time.Time                  // when the group was last known to have a leader
+	notified time.Time                  // when the last notification was queued
+	current  atomic.Pointer[[]*episode] // of the journal; nil unless this agent leads
 }
 
 // Run runs until ctx ends.
@@ -103,7 +108,7 @@ func (r *Recorder) lead(ctx context.Context) {
 			pause = lookEvery + time.Duration(groups)*pausePerGroup
 		}
 
-		due := !j.onlyFlapping() || time.Since(saved) >= flappingEvery
+		due := !j.onlyFlapping() || r.notified.After(saved) || time.Since(saved) >= flappingEvery
 		if len(j.unsaved) > 0 && due && r.canSave() {
 			saved = time.Now()
 			r.save(ctx, j)
@@ -127,6 +132,7 @@ func (r *Recorder) look(j *journal, now time.Time) int {
 		return 0
 	}
 	news := j.update(t, r.Overview.ProblemsIn(t), now)
+	r.sendNotifications(j, now)
 	if len(j.unsaved) > 0 { // old episodes alone are no reason to write
 		j.trim(r.Env.Believed())
 		r.current.Store(new(j.all()))
@@ -135,6 +141,17 @@ func (r *Recorder) look(j *journal, now time.Time) int {
 		r.announce(e)
 	}
 	return len(t.Groups)
+}
+
+// sendNotifications queues them before their marks are saved, so a crash may repeat one, but loses none.
+func (r *Recorder) sendNotifications(j *journal, now time.Time) {
+	if !r.Notify.WantProblems() || r.Suspended() || time.Since(r.notified) < notifyPause {
+		return
+	}
+	if news := j.takeNotifications(now, r.Notify.Want); len(news) > 0 {
+		r.Notify.AddProblems(news)
+		r.notified = time.Now()
+	}
 }
 
 // announce adds outages and clones to this agent's own events. The texts are always the same, so that equal events are

@@ -52,7 +52,7 @@ func (j *journal) trim(now time.Time) {
 	byGroup := map[string][]*episode{}
 	for _, e := range j.all() {
 		switch {
-		case e.GetEnd() == nil || isOrigin(e):
+		case e.GetEnd() == nil || isOrigin(e) || e.GetNotified():
 		case now.Sub(e.GetEnd().AsTime()) > Kept:
 			j.drop(e)
 		default:

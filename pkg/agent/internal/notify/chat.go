@@ -1,4 +1,4 @@
-package rollout
+package notify
 
 import (
 	"bytes"
@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/fanout-io/fanout/internal/text/phrase"
 )
 
 // chat is a service that shows messages to people. All texts are sent as plain text, so that a reason that somebody
@@ -34,6 +36,9 @@ var errBusy = errors.New("the service is busy, or limits the rate of messages")
 
 // busyCodes are the codes for errBusy. Feishu has 11232 and 230020, WeCom 45009, and DingTalk the longer ones.
 var busyCodes = []int{-1, 11232, 230020, 45009, 130101, 410100, 660026}
+
+// maxRefusal bounds what is kept of the answer of a chat, in characters.
+const maxRefusal = 120
 
 // refusal is the error for a message that a chat doesn't take. Its text may be the reason.
 type refusal string
@@ -107,7 +112,7 @@ var chats = map[string]chat{
 			case bytes.Contains(answer, []byte("returned HTTP error 429")):
 				return errBusy
 			case bytes.Contains(answer, []byte("returned HTTP error")):
-				return refusal(oneLine(string(answer)))
+				return refusal(phrase.OneLine(string(answer), maxRefusal))
 			}
 			return nil
 		},
@@ -135,7 +140,7 @@ func checkCode(answer []byte) error {
 		case slices.Contains(busyCodes, *code):
 			return fmt.Errorf("%w: code %d", errBusy, *code)
 		default:
-			return refusal(fmt.Sprintf("code %d, %s", *code, oneLine(doc.Msg+doc.ErrMsg)))
+			return refusal(fmt.Sprintf("code %d, %s", *code, phrase.OneLine(doc.Msg+doc.ErrMsg, maxRefusal)))
 		}
 	}
 	return nil

@@ -1,4 +1,4 @@
-package rollout
+package notify
 
 import (
 	"bytes"
@@ -22,6 +22,7 @@ import (
 	"github.com/fanout-io/fanout/internal/env"
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/textfile"
+	"github.com/fanout-io/fanout/internal/text/wording"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/queue"
 	"github.com/fanout-io/fanout/pkg/config"
@@ -32,8 +33,12 @@ const (
 	signatureHeader = "Fanout-Signature"
 	// maxNotices bounds the events that wait for one address. If there are more, the oldest are dropped.
 	maxNotices = 1000
-	// noticeAge is for how long an event is retried, and how far back a new root begins.
-	noticeAge = time.Hour
+	// StepAge is for how long the step of a rollout is retried, and how far back a new leader begins.
+	StepAge = time.Hour
+	// problemAge is for how long a problem is retried. The outage that it reports may also keep it from being sent.
+	problemAge = 24 * time.Hour
+	// maxRedirects bounds the redirects that one attempt follows.
+	maxRedirects = 5
 	// noticeTimeout bounds one attempt.
 	noticeTimeout = 10 * time.Second
 	// maxAnswer bounds what is read of an answer, in bytes, so that the connection can be used again.
@@ -48,8 +53,8 @@ const (
 	lateAfter = time.Minute
 )
 
-// cloudEvent is a CloudEvent 1.0 in its structured form.
-type cloudEvent struct {
+// Event is a CloudEvent 1.0 in its structured form.
+type Event struct {
 	SpecVersion     string    `json:"specversion"`
 	ID              string    `json:"id"`
 	Source          string    `json:"source"`
@@ -62,9 +67,17 @@ type cloudEvent struct {
 
 // notice is an event that waits to be sent. Its message is for people.
 type notice struct {
-	event   cloudEvent
+	event   Event
 	message string
 	since   time.Time
+	problem bool // otherwise it is the step of a rollout
+}
+
+func (x notice) isTooOld() bool {
+	if x.problem {
+		return time.Since(x.since) > problemAge
+	}
+	return time.Since(x.since) > StepAge
 }
 
 // notifier sends events to one address, in their order: the next one waits until the address accepts the event, or
@@ -76,7 +89,7 @@ type notifier struct {
 	Client *http.Client
 	Logger *slog.Logger
 	Count  *prometheus.CounterVec
-	// store keeps the messages that wait for a chat; nil: they are not kept. See waiting.go.
+	// store keeps the notices that the next leader would not repeat. See waiting.go.
 	store func([]waiting) error
 	// requests has the times at which the last requests to a chat with a rate limit ended. Only Run uses it.
 	requests []time.Time
@@ -88,7 +101,7 @@ type notifier struct {
 
 func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prometheus.Registerer) ([]*notifier, error) {
 	count := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "fanout_notifications_total", Help: "Notifications about rollouts, by outcome: sent, again (to be retried), dropped.",
+		Name: "fanout_notifications_total", Help: "Notifications about rollouts and problems, by outcome: sent, again (to be retried), dropped.",
 	}, []string{"outcome"})
 	if err := r.Register(count); err != nil {
 		return nil, err
@@ -99,7 +112,7 @@ func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prome
 	var out []*notifier
 	for _, n := range list {
 		out = append(out, &notifier{
-			to: n, env: e, Client: newCheckClient(e, nil), Logger: logger, Count: count,
+			to: n, env: e, Client: newClient(e), Logger: logger, Count: count,
 			wake: make(chan struct{}, 1),
 			secret: func() (string, error) {
 				if n.SecretFile == "" {
@@ -120,20 +133,42 @@ func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prome
 	return out, nil
 }
 
-// Add queues an event. A chat is sent only events that have a message.
-func (n *notifier) Add(e cloudEvent, message string) {
-	if n.isChat() && message == "" {
-		return
-	}
+// newClient returns a client that follows no redirect from https to http. It keeps no connection, since one may die unnoticed
+// in the hours between two requests.
+func newClient(e *env.Env) *http.Client {
+	transport := e.Transport()
+	transport.DialContext, transport.DisableKeepAlives = e.DialWithin(noticeTimeout), true
+	return &http.Client{Transport: transport, CheckRedirect: func(req *http.Request, via []*http.Request) error {
+		switch {
+		case req.URL.Scheme != via[0].URL.Scheme:
+			return fmt.Errorf("redirected from %s to %s", via[0].URL.Scheme, req.URL.Scheme)
+		case len(via) > maxRedirects:
+			return fmt.Errorf("more than %d redirects", maxRedirects)
+		}
+		return nil
+	}}
+}
+
+// add queues notices. A chat gets only those that have a message.
+func (n *notifier) add(list ...notice) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if slices.ContainsFunc(n.queue, func(x notice) bool { return x.event.ID == e.ID }) {
-		return // it waits since an earlier term
+	mustStore := false
+	for _, x := range list {
+		waitsAlready := slices.ContainsFunc(n.queue, func(y notice) bool { return y.event.ID == x.event.ID })
+		if waitsAlready || n.isChat() && x.message == "" {
+			continue
+		}
+		x.since = time.Now()
+		n.queue = append(n.queue, x)
+		mustStore = mustStore || !n.isRepeated(x)
 	}
-	defer n.keep()
-	if n.queue = append(n.queue, notice{event: e, message: message, since: time.Now()}); len(n.queue) > maxNotices {
-		n.queue = n.queue[1:]
-		n.Count.WithLabelValues("dropped").Inc()
+	if excess := len(n.queue) - maxNotices; excess > 0 {
+		n.queue = n.queue[excess:]
+		n.Count.WithLabelValues("dropped").Add(float64(excess))
+	}
+	if mustStore {
+		n.keep()
 	}
 	select {
 	case n.wake <- struct{}{}:
@@ -152,8 +187,12 @@ func (n *notifier) first(most int) []notice {
 func (n *notifier) done(id string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if len(n.queue) > 0 && n.queue[0].event.ID == id {
-		n.queue = n.queue[1:]
+	if len(n.queue) == 0 || n.queue[0].event.ID != id {
+		return
+	}
+	wasStored := !n.isRepeated(n.queue[0])
+	n.queue = n.queue[1:]
+	if wasStored {
 		n.keep()
 	}
 }
@@ -165,16 +204,8 @@ func (n *notifier) drop(id string, reason error) {
 	n.done(id)
 }
 
-// Run sends events until ctx ends. What waits then is dropped, since the next root begins an hour back. A chat keeps it.
+// Run sends events until ctx ends.
 func (n *notifier) Run(ctx context.Context) {
-	defer func() {
-		if n.isChat() {
-			return
-		}
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		n.queue = nil
-	}()
 	for failures, refusals := 0, 0; ; {
 		most := 1
 		if refusals >= maxRefusals {
@@ -202,7 +233,7 @@ func (n *notifier) Run(ctx context.Context) {
 		if errors.As(err, new(refusal)) {
 			refusals++
 		}
-		if id := next[0].event.ID; time.Since(next[0].since) > noticeAge {
+		if id := next[0].event.ID; next[0].isTooOld() {
 			n.drop(id, err)
 		} else {
 			n.Count.WithLabelValues("again").Inc()
@@ -288,11 +319,11 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	req.Header.Set("Content-Type", contentType)
 	req.Header.Set("User-Agent", "fanoutd")
 	if chats[n.to.Format].body == nil {
-		req.Header.Set(signatureHeader, Signature(secret, body))
+		req.Header.Set(signatureHeader, signature(secret, body))
 	}
 	resp, err := n.Client.Do(req)
 	if err != nil {
-		return withoutURL(err)
+		return wording.WithoutURL(err)
 	}
 	defer resp.Body.Close()
 	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
@@ -305,17 +336,9 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	case resp.StatusCode < 200 || resp.StatusCode > 299:
 		return fmt.Errorf("status %d", resp.StatusCode)
 	case err != nil:
-		return withoutURL(err)
+		return wording.WithoutURL(err)
 	}
 	return check(answer)
-}
-
-// withoutURL removes the address from an error of an HTTP client, since it may contain a secret.
-func withoutURL(err error) error {
-	if e := new(url.Error); errors.As(err, &e) {
-		return e.Err
-	}
-	return err
 }
 
 // loggable returns what may be logged of an address: its host, or the file that has it.
@@ -326,8 +349,8 @@ func loggable(n config.Notify) string {
 	return n.URLFile
 }
 
-// Signature returns the value of the signature header for a body.
-func Signature(secret string, body []byte) string {
+// signature returns the value of the signature header for a body.
+func signature(secret string, body []byte) string {
 	mac := hmac.New(sha256.New, []byte(secret))
 	mac.Write(body)
 	return "sha256=" + hex.EncodeToString(mac.Sum(nil))

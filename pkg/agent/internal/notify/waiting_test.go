@@ -1,4 +1,4 @@
-package rollout
+package notify
 
 import (
 	"context"
@@ -32,7 +32,7 @@ func (m values) WriteValue(key string, v any) (err error) {
 
 // TestNotifier_KeepsForAChat: a message that a chat has not taken is still sent after the agent has restarted, and once.
 func TestNotifier_KeepsForAChat(t *testing.T) {
-	r := &Runner{Config: Config{Values: values{}}}
+	stored := values{}
 	synctest.Test(t, func(t *testing.T) {
 		for _, tc := range []struct {
 			name string
@@ -56,11 +56,11 @@ func TestNotifier_KeepsForAChat(t *testing.T) {
 					return &http.Response{StatusCode: 200, Body: http.NoBody}, nil
 				})},
 			}
-			if err := r.keepWaiting(n); err != nil {
+			if err := n.keepWaiting(stored); err != nil {
 				t.Fatal(err)
 			}
 			if tc.told {
-				n.Add(cloudEvent{ID: "r1/1.1"}, "it has failed")
+				n.add(notice{event: Event{ID: "r1/1.1"}, message: "it has failed"})
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan struct{})

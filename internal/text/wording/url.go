@@ -1,0 +1,14 @@
+package wording
+
+import (
+	"errors"
+	"net/url"
+)
+
+// WithoutURL removes the address from an error of an HTTP client, since it may contain a secret.
+func WithoutURL(err error) error {
+	if e := new(url.Error); errors.As(err, &e) {
+		return e.Err
+	}
+	return err
+}

@@ -1,0 +1,86 @@
+// Package notify sends the steps of rollouts and the problems of a tree to web services and chats. Its callers decide when
+// there is news. It decides who gets it, and owns what waits to be sent. DESIGN.md has the reasons.
+package notify
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fanout-io/fanout/internal/env"
+	"github.com/fanout-io/fanout/internal/names/grouppath"
+	"github.com/fanout-io/fanout/pkg/config"
+)
+
+// Values stores small values across restarts. ReadValue leaves v unchanged if the key is missing.
+type Values interface {
+	ReadValue(key string, v any) error
+	WriteValue(key string, v any) error
+}
+
+// Targets are the addresses in the key notify. They are safe for concurrent use.
+type Targets struct {
+	group     string // of this agent
+	notifiers []*notifier
+}
+
+// New registers the metric and loads what is still waiting. It starts nothing.
+func New(cfg *config.Config, e *env.Env, values Values, logger *slog.Logger, metrics prometheus.Registerer) (*Targets, error) {
+	notifiers, err := newNotifiers(e, cfg.Notify, logger, metrics)
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range notifiers {
+		if err := n.keepWaiting(values); err != nil {
+			return nil, err
+		}
+	}
+	return &Targets{group: cfg.Group, notifiers: notifiers}, nil
+}
+
+// Run sends notifications until ctx ends, whether this agent leads or not.
+func (t *Targets) Run(ctx context.Context) {
+	var running sync.WaitGroup
+	for _, n := range t.notifiers {
+		running.Go(func() { n.Run(ctx) })
+	}
+	running.Wait()
+}
+
+// AddStep queues the step of a rollout to some groups. If the message is empty, chats do not get the step.
+func (t *Targets) AddStep(e Event, message string, groups []string) {
+	for _, n := range t.notifiers {
+		if n.wantsRollouts() && n.coversAny(groups) {
+			n.add(notice{event: t.complete(e), message: message})
+		}
+	}
+}
+
+// EndTerm drops the steps that the next leader sends again.
+func (t *Targets) EndTerm() {
+	for _, n := range t.notifiers {
+		n.dropRepeated()
+	}
+}
+
+// complete adds the fields that all events of this agent share.
+func (t *Targets) complete(e Event) Event {
+	e.SpecVersion, e.Source, e.DataContentType = "1.0", "/fanout/"+t.group, "application/json"
+	return e
+}
+
+func (n *notifier) wantsRollouts() bool { return n.to.About != "problems" }
+
+func (n *notifier) wantsProblems() bool { return n.to.About == "problems" || n.to.About == "all" }
+
+// covers reports whether a group is in the target's region.
+func (n *notifier) covers(group string) bool {
+	return n.to.Group == "" || grouppath.Within(group, n.to.Group)
+}
+
+func (n *notifier) coversAny(groups []string) bool {
+	return n.to.Group == "" || slices.ContainsFunc(groups, n.covers)
+}
