@@ -258,7 +258,11 @@ func (o *operated) upgrade(sites ...string) {
 }
 
 // moveDatabases stops an agent, and runs commands of the manual in its data directory.
-func (o *operated) moveDatabases(site string, lines []string) {
+func (o *operated) moveDatabases(site string) {
+	lines := o.commands("Move the databases away")
+	if len(lines) == 0 {
+		o.t.Fatal("the manual has no commands that move the databases away")
+	}
 	o.stop[site]()
 	for _, line := range lines {
 		words := strings.Fields(strings.ReplaceAll(line, "/var/lib/fanoutd", o.path(site, "data")))
@@ -267,7 +271,7 @@ func (o *operated) moveDatabases(site string, lines []string) {
 }
 
 func (o *operated) takeCityBack(programs string) {
-	o.moveDatabases("city", o.commands("A city or a province"))
+	o.moveDatabases("city")
 	o.restartWith("city", programs)
 }
 
@@ -275,12 +279,12 @@ func (o *operated) takeHeadquartersBack(programs string) {
 	steps := o.commands("Headquarters")
 	o.ctl("hq-a", "fanoutctl ca revoke user mallory")
 	o.ctl("hq-a", steps[0])
-	o.moveDatabases("hq-a", steps[1:3])
+	o.moveDatabases("hq-a")
 	file := o.path("hq-a", "etc/fanoutd.yaml")
 	text, err := os.ReadFile(file)
 	o.must(err)
 	o.must(os.WriteFile(file, append(text, "publish: {existing: ignore}\n"...), 0o600))
 	o.restartWith("hq-a", programs)
-	o.ctl("hq-a", steps[3])
+	o.ctl("hq-a", steps[1])
 	o.ctl("hq-a", "fanoutctl access list", "mallory")
 }
