@@ -189,7 +189,7 @@ groups:
     expr: increase(fanout_notifications_total{outcome="dropped"}[1h]) > 0
     labels: {severity: info}
     annotations:
-      summary: A receiver of rollout notifications could not be reached for an hour.
+      summary: Notifications were dropped, because their receiver did not take them.
       description: Check notify in the configuration of headquarters' agents, and the log of {{ $labels.instance }}. fanoutctl rollout show has the steps that were not sent.
       runbook: docs/alerts.md#fanoutnotificationsdropped
   - alert: FanoutWebhooksRefused

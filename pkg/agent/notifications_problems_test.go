@@ -96,14 +96,24 @@ func testNotificationsProblems(t *testing.T) {
 	ownChat.requireNew("fanout: error: no-parent: ")
 }
 
-func TestNotifications_UnknownGroup(t *testing.T) {
+func TestNotifications_DoctorFindsSilentTargets(t *testing.T) {
 	inWorld(t, func(t *testing.T) {
-		const targets = "notify: [{url: 'http://a', format: slack, group: hq/gd}, {url: 'http://b', format: slack, group: hq/dg}]\n"
-		hq := start(t, spec{name: "hq", group: "hq", extra: targets}, spec{name: "gd", group: "hq/gd"})["hq"]
-		hq.waitSiteState("gd", "synced")
-		checks := fmt.Sprint(hq.agent.doctor.Examine(t.Context()))
-		if !strings.Contains(checks, "group hq/dg, which is not in the tree") || strings.Contains(checks, "group hq/gd, which") {
-			t.Errorf("doctor says %s", checks)
+		revoked := serveHTTP(t, http.NotFoundHandler())
+		targets := fmt.Sprintf(`notify:
+- {url: "%[1]s/hush1", format: slack, about: problems, group: hq/gd}
+- {url: "%[1]s/hush2", format: slack, about: problems, group: hq/dg}
+`, revoked)
+		sites := start(t, spec{name: "hq", group: "hq", extra: targets}, spec{name: "gd", group: "hq/gd"})
+		sites["hq"].waitSiteState("gd", "synced")
+		sites["gd"].kill()
+		time.Sleep(5 * time.Minute)
+		checks := fmt.Sprint(sites["hq"].agent.doctor.Examine(t.Context()))
+		for text, want := range map[string]bool{
+			"group hq/dg, which is not": true, "group hq/gd, which is not": false, "failed: status 404": true, "hush": false,
+		} {
+			if strings.Contains(checks, text) != want {
+				t.Errorf("%q should be there: %v; doctor says %s", text, want, checks)
+			}
 		}
 	})
 }

@@ -45,7 +45,7 @@ func (a *Agent) buildAdmin() (err error) {
 		Explainer: a.explainer, Faults: a.faults, Fetcher: a.sites.Fetcher, Spool: a.Store.Spool(), Disk: a.space,
 		Registry: a.registry, Checks: a.Checks, Sharing: a.sharing, Webhooks: a.webhooks, Publisher: a.publisher,
 		Missing: a.missing, Existing: &a.history.Existing, ImageSaving: a.deltas.ImageSaving, Pull: a.pullState,
-		Guard: a.harborGuard, Boot: a.loader,
+		Guard: a.harborGuard, Boot: a.loader, Notify: a.notify,
 	}
 	a.expiry = &expiry.Collector{
 		Config: a.Config, Node: a.member, Refs: a.refs, Registry: a.registry, Store: a.Store, Names: a.Names,

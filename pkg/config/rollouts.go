@@ -95,7 +95,6 @@ func (c *Config) validateNotify(v *validator) {
 	}
 }
 
-// notifiable reports whether notifications can be sent to an address.
 // validateNotifyFilter checks what an address asks for.
 func (c *Config) validateNotifyFilter(v *validator, n Notify) {
 	switch {
@@ -110,6 +109,7 @@ func (c *Config) validateNotifyFilter(v *validator, n Notify) {
 	}
 }
 
+// notifiable reports whether notifications can be sent to an address.
 func notifiable(u *url.URL) bool { return u.Host != "" && (u.Scheme == "http" || u.Scheme == "https") }
 
 // Address returns where the notifications go. A file is read each time, since it may change.

@@ -15,6 +15,7 @@ import (
 	"net/url"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -35,7 +36,7 @@ const (
 	maxNotices = 1000
 	// StepAge is for how long the step of a rollout is retried, and how far back a new leader begins.
 	StepAge = time.Hour
-	// problemAge is for how long a problem is retried. The outage that it reports may also keep it from being sent.
+	// problemAge is for how long a problem is retried for a chat. The outage that it reports may also keep it from being sent.
 	problemAge = 24 * time.Hour
 	// maxRedirects bounds the redirects that one attempt follows.
 	maxRedirects = 5
@@ -73,8 +74,9 @@ type notice struct {
 	problem bool // otherwise it is the step of a rollout
 }
 
-func (x notice) isTooOld() bool {
-	if x.problem {
+// isTooOld reports whether a notice is given up. A web service gets less time, since no event can pass one that it refuses.
+func (n *notifier) isTooOld(x notice) bool {
+	if x.problem && n.isChat() {
 		return time.Since(x.since) > problemAge
 	}
 	return time.Since(x.since) > StepAge
@@ -93,6 +95,8 @@ type notifier struct {
 	store func([]waiting) error
 	// requests has the times at which the last requests to a chat with a rate limit ended. Only Run uses it.
 	requests []time.Time
+	// lastResult is that of the last attempt; nil before the first.
+	lastResult atomic.Pointer[error]
 
 	mu    sync.Mutex
 	queue []notice
@@ -220,7 +224,12 @@ func (n *notifier) Run(ctx context.Context) {
 			}
 			continue
 		}
+		if x := next[0]; x.problem && n.isTooOld(x) { // another leader may have reported its end
+			n.drop(x.event.ID, errors.New("it is too old"))
+			continue
+		}
 		err := n.sendOneOf(ctx, next)
+		n.lastResult.Store(&err)
 		if err == nil {
 			failures, refusals = 0, 0
 			continue
@@ -233,7 +242,7 @@ func (n *notifier) Run(ctx context.Context) {
 		if errors.As(err, new(refusal)) {
 			refusals++
 		}
-		if id := next[0].event.ID; next[0].isTooOld() {
+		if id := next[0].event.ID; n.isTooOld(next[0]) {
 			n.drop(id, err)
 		} else {
 			n.Count.WithLabelValues("again").Inc()

@@ -4,6 +4,7 @@ package notify
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
@@ -64,6 +65,16 @@ func (t *Targets) EndTerm() {
 	for _, n := range t.notifiers {
 		n.dropRepeated()
 	}
+}
+
+// Failures returns an error for each target whose last attempt has failed. They contain no secret.
+func (t *Targets) Failures() (failures []error) {
+	for _, n := range t.notifiers {
+		if err := n.lastResult.Load(); err != nil && *err != nil {
+			failures = append(failures, fmt.Errorf("the last notification to %s failed: %w", loggable(n.to), *err))
+		}
+	}
+	return failures
 }
 
 // complete adds the fields that all events of this agent share.

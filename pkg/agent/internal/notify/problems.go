@@ -35,6 +35,8 @@ type Problem struct {
 	Count uint32     `json:"count"`
 	// LastStart is the start of the last occurrence.
 	LastStart time.Time `json:"-"`
+	// Title names what a rollout delivers.
+	Title string `json:"-"`
 }
 
 // WantProblems reports whether any target asks for problems.
@@ -83,10 +85,10 @@ func (n *notifier) selectFrom(news []Problem) (wanted []Problem) {
 	return wanted
 }
 
-// byCause puts the problems of one cause together. Those that have ended stay apart from those that last.
+// byCause puts together the problems that can share a message.
 func byCause(news []Problem) (lists [][]Problem) {
 	for _, p := range news {
-		i := slices.IndexFunc(lists, func(l []Problem) bool { return l[0].Cause == p.Cause && l[0].hasEnded() == p.hasEnded() })
+		i := slices.IndexFunc(lists, func(l []Problem) bool { return l[0].isLike(p) })
 		if i < 0 {
 			lists = append(lists, []Problem{p})
 		} else {
@@ -94,6 +96,11 @@ func byCause(news []Problem) (lists [][]Problem) {
 		}
 	}
 	return lists
+}
+
+func (p Problem) isLike(other Problem) bool {
+	sameKind := p.Cause == other.Cause && p.Severity == other.Severity
+	return sameKind && p.hasEnded() == other.hasEnded() && p.Subject.Rollout == other.Subject.Rollout
 }
 
 func (p Problem) hasEnded() bool { return p.End != nil }
@@ -104,7 +111,7 @@ func (p Problem) event() Event {
 	if p.hasEnded() {
 		kind, at = "ended", *p.End
 	}
-	id := fmt.Sprintf("%s/%d/%s", p.ID, p.LastStart.Unix(), kind)
+	id := fmt.Sprintf("%s/%d/%s/%s", p.ID, p.LastStart.Unix(), p.Severity, kind)
 	return Event{ID: id, Type: "io.fanout.problem." + kind, Subject: p.ID, Time: at, Data: p}
 }
 
@@ -112,7 +119,9 @@ func (p Problem) event() Event {
 func (p Problem) who() string {
 	switch s := p.Subject; {
 	case s.Rollout != "":
-		return "rollout " + s.Rollout
+		return "the rollout of " + cmp.Or(p.Title, s.Rollout)
+	case s.Ref != "": // the history has one episode for all refs
+		return s.Ref + ", and any others"
 	case s.Site != "":
 		return s.Site + " of " + s.Group
 	}

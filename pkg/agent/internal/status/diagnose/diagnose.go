@@ -28,6 +28,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/issuer"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/route"
+	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/history"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/keeper"
 	"github.com/fanout-io/fanout/pkg/agent/internal/replicate/publish"
@@ -70,6 +71,7 @@ type Doctor struct {
 	Issuer   *issuer.Issuer
 	Router   *route.Router
 	Overview *overview.Overview
+	Notify   *notify.Targets
 	Desired  *desired.View
 	Refs     *refs.Table
 	Spool    *store.Spool
@@ -171,6 +173,7 @@ func (d *Doctor) Examine(ctx context.Context) []Check {
 	checks := append(d.checkConfig(), d.checkSettings(), d.checkMembership(), d.checkEpoch())
 	checks = append(checks, d.checkQuorum(ctx).about(cause.NoRoot))
 	checks = append(checks, d.checkClones()...)
+	checks = append(checks, d.checkNotify()...)
 	checks = append(checks, d.checkPorts(ctx)...)
 	checks = append(checks, d.checkClocks(ctx)...)
 	checks = append(checks, d.checkCertificates(d.Env.Now())...)

@@ -43,10 +43,6 @@ func (d *Doctor) checkConfig() []Check {
 			checks = append(checks, Warn(name, w.Problem, w.Fix))
 		}
 	}
-	for _, group := range d.unknownNotifyGroups() {
-		checks = append(checks, Warn(name, "notify is limited to the group "+group+", which is not in the tree, so that address gets nothing",
-			"write the path that fanoutctl tree shows, and restart the agent"))
-	}
 	if len(checks) == 0 {
 		checks = append(checks, ok(name, "the agent runs with what the file says"))
 	}
@@ -194,20 +190,4 @@ func (d *Doctor) checkDisk() Check {
 	c.Fix = "free space on the disk of " + dir + ", enlarge it, or keep fewer images there"
 	facts := view.Member{Disk: &view.Disk{Free: disk.GetFree(), Total: disk.GetTotal()}}
 	return judge(c.about(cause.DiskLow), facts, d.Env.Now())
-}
-
-// unknownNotifyGroups returns the groups in notify that the tree lacks. Only the leader knows the tree.
-func (d *Doctor) unknownNotifyGroups() (unknown []string) {
-	for _, n := range d.Config.Notify {
-		if n.Group != "" {
-			unknown = append(unknown, n.Group)
-		}
-	}
-	if len(unknown) == 0 || !d.Node.IsRoot() {
-		return nil
-	}
-	for _, g := range d.Node.Health().Groups {
-		unknown = slices.DeleteFunc(unknown, func(group string) bool { return group == g.GetGroup() })
-	}
-	return unknown
 }

@@ -210,6 +210,9 @@ func (j *journal) observe(e *episode, start, now time.Time) (began bool) {
 	default:
 		// Texts change all the time, so they alone are no reason to write.
 		escalated := e.GetSeverity() != old.GetSeverity() && e.GetSeverity() == string(view.SeverityError)
+		if escalated { // people were told that something will fail, and now it does
+			e.Notified = false
+		}
 		if escalated || len(e.GetAffected()) > len(old.GetAffected()) {
 			t.episode = e
 			j.put(e)

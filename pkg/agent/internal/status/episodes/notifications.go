@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/pkg/agent/internal/notify"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -33,7 +34,7 @@ func (j *journal) takeNotifications(now time.Time, wanted func(notify.Problem) b
 	notified := j.notifiedProblems()
 	for _, id := range slices.Sorted(maps.Keys(notified)) {
 		history := notified[id]
-		if j.isPresent(id) || !hasStayedAway(history, now) {
+		if j.isPresent(id) || !hasStayedAway(history, now) || j.mayBeMasked(history[len(history)-1]) {
 			continue
 		}
 		sinceNotified := history[slices.IndexFunc(history, (*episode).GetNotified):]
@@ -46,7 +47,7 @@ func (j *journal) takeNotifications(now time.Time, wanted func(notify.Problem) b
 			continue
 		}
 		n := notificationOf(e)
-		n.Summary, n.Fix, n.Command = p.Summary, p.Fix, p.Command
+		n.Summary, n.Fix, n.Command, n.Affected = p.Summary, p.Fix, p.Command, p.Affected
 		if wanted(n) {
 			news = append(news, n)
 			j.setNotified(e, true)
@@ -98,6 +99,23 @@ func hasStayedAway(history []*episode, now time.Time) bool {
 	return now.Sub(end.AsTime()).Abs() >= delay
 }
 
+// mayBeMasked reports whether a problem may have left the list only because a site reports one state at a time.
+func (j *journal) mayBeMasked(e *episode) bool {
+	if e.GetSite() == "" || e.GetState() == "" || isOutage(e) {
+		return false
+	}
+	site := j.sight.subjects[subjectOf(e)]
+	if site.silent || site.syncing && e.GetCause() == cause.Drift {
+		return true
+	}
+	for _, p := range j.present {
+		if p.State != "" && p.Subject.Site == e.GetSite() {
+			return true
+		}
+	}
+	return false
+}
+
 func (j *journal) setNotified(old *episode, notified bool) {
 	e := proto.CloneOf(old)
 	e.Notified = notified
@@ -113,7 +131,7 @@ func notificationOf(episodes ...*episode) notify.Problem {
 	n := notify.Problem{
 		ID: first.GetProblem(), Cause: first.GetCause(), Severity: first.GetSeverity(), State: first.GetState(),
 		Subject: view.Subject{Group: first.GetGroup(), Site: first.GetSite(), Ref: first.GetRef(), Rollout: first.GetRollout()},
-		Summary: first.GetSummary(), Affected: first.GetAffected(),
+		Summary: first.GetSummary(), Affected: first.GetAffected(), Title: first.GetArgs()["title"],
 		Start: first.GetStart().AsTime(), LastStart: last.GetLastStart().AsTime(),
 	}
 	for _, e := range episodes {

@@ -26,7 +26,8 @@ type contact struct {
 	silent bool
 	since  time.Time // from when on it was silent, or was not
 	// hidden is the last time at which a silent subject had no way to report. It is zero if it has reported since.
-	hidden time.Time
+	hidden  time.Time
+	syncing bool
 }
 
 // sight knows what the leader can see. The list of problems says nothing about the rest.
@@ -39,7 +40,7 @@ type sight struct {
 func (s *sight) update(tree view.Tree, problems []view.Problem, now time.Time) {
 	outages := view.OutagesOf(problems)
 	next := make(map[subject]contact, len(s.subjects))
-	note := func(x subject, silent bool, lastContact *time.Time) {
+	note := func(x subject, silent, syncing bool, lastContact *time.Time) {
 		c, known := s.subjects[x]
 		clockWentBack := now.Before(later(c.since, c.hidden))
 		if !known || c.silent != silent || clockWentBack {
@@ -55,6 +56,7 @@ func (s *sight) update(tree view.Tree, problems []view.Problem, now time.Time) {
 		case !known && x.group != s.own:
 			c.hidden = now
 		}
+		c.syncing = syncing
 		next[x] = c
 	}
 	for _, g := range tree.Groups {
@@ -62,9 +64,9 @@ func (s *sight) update(tree view.Tree, problems []view.Problem, now time.Time) {
 		for _, m := range g.Members {
 			silent := states.Site(m.State).Silent()
 			allSilent = allSilent && silent
-			note(subject{g.Group, m.Site}, silent, m.LastContact)
+			note(subject{g.Group, m.Site}, silent, states.Site(m.State) == states.Syncing, m.LastContact)
 		}
-		note(subject{group: g.Group}, allSilent, g.LastContact)
+		note(subject{group: g.Group}, allSilent, false, g.LastContact)
 	}
 	s.now, s.subjects = now, next
 }
