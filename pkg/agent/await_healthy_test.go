@@ -311,3 +311,27 @@ func testRunningAfterRollback(t *testing.T) {
 	c.hq.promote("prod/web:2", "live", canaryWave) // the image is wanted again
 	p.waitRunning("hq/sz", "")
 }
+
+// TestAwait_Flapping: moments of health do not restart the deadline, and short interruptions do not add up to it.
+func TestAwait_Flapping(t *testing.T) {
+	for _, tt := range []struct {
+		healthy, starting time.Duration
+		want              string
+	}{{10 * time.Second, 40 * time.Second, "rolled-back"}, {40 * time.Second, 20 * time.Second, "succeeded"}} {
+		t.Run(tt.want, func(t *testing.T) {
+			inWorld(t, func(t *testing.T) {
+				c := startTwoCities(t)
+				cluster := c.sz.playCluster("east", c.release)
+				p := c.hq.promote("prod/web:2", "live",
+					"{name: canary, groups: [hq/sz], await: healthy, soak: 3m, deadline: 1m, onFailure: rollback}", lastWave)
+				for range 6 {
+					cluster.runs(c.release, "starting")
+					time.Sleep(tt.starting)
+					cluster.runs(c.release, "healthy")
+					time.Sleep(tt.healthy)
+				}
+				p.waitEnded(tt.want)
+			})
+		})
+	}
+}

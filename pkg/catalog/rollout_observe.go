@@ -143,6 +143,9 @@ func (e *edit) addGroupTime(r *catalogv1.Rollout, elapsed time.Duration) {
 		if elapsed > 0 && deadlineCounts(r, g, e.rules.obstacle(g)) {
 			g.Waited = addElapsed(g.Waited, elapsed)
 		}
+		if g.Phase == GroupSucceeded && running.AwaitsHealth(r, g) {
+			regainTime(g, elapsed)
+		}
 	}
 }
 
@@ -377,7 +380,8 @@ func (a *walk) observeUnreleased(g *catalogv1.RolloutGroup, o *catalogv1.Observe
 func (a *walk) observeReleased(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	switch o.State {
 	case ObservedDelivered:
-		return a.set(g, GroupSucceeded, "")
+		a.succeedGroup(g)
+		return true
 	case ObservedFailed:
 		a.failGroup(g, o.Reason)
 		return true

@@ -2,6 +2,9 @@ package catalog
 
 import (
 	"slices"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/fanout-io/fanout/internal/rules/running"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
@@ -36,6 +39,25 @@ func (a *walk) staysFailed(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup
 	return g.Phase == GroupFailed && (isSilent || running.AwaitsHealth(a.r, g))
 }
 
+// succeedGroup lets a running group succeed. A moment of health does not restart its deadline: see regainTime.
+func (a *walk) succeedGroup(g *catalogv1.RolloutGroup) {
+	waited := g.Waited
+	a.set(g, GroupSucceeded, "")
+	if running.AwaitsHealth(a.r, g) {
+		g.Waited = waited
+	}
+}
+
+// regainTime gives a group as much of its deadline back as it has been healthy. So a release that is mostly unhealthy misses
+// the deadline, but the scale-ups and evictions during a long soak do not add up to a failure.
+func regainTime(g *catalogv1.RolloutGroup, healthyFor time.Duration) {
+	waited := g.Waited.AsDuration() - healthyFor
+	g.Waited = nil
+	if waited > 0 {
+		g.Waited = durationpb.New(waited)
+	}
+}
+
 // observeSucceeded handles a group of the open wave that has succeeded.
 func (a *walk) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.ObservedGroup) bool {
 	notHealthy := o.State != ObservedDelivered && o.Running != nil && o.Running.State != running.Healthy
@@ -44,7 +66,9 @@ func (a *walk) observeSucceeded(g *catalogv1.RolloutGroup, o *catalogv1.Observed
 	case o.State == ObservedFailed:
 		a.failGroup(g, o.Reason)
 	case notHealthy && running.AwaitsHealth(a.r, g):
+		waited := g.Waited
 		a.setObserved(g, GroupRunning, o)
+		g.Waited = waited
 	case lostInSoak && a.r.Plan.Waves[g.Wave].OnOffline == OnOfflineFail:
 		a.failGroup(g, "unreachable during the soak")
 	default:
