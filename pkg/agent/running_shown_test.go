@@ -81,3 +81,21 @@ func TestRolloutShow_SoakStopped(t *testing.T) {
 		})
 	})
 }
+
+// TestProblems_SilentReporter: status names the cluster that holds up a wave, long before the deadline.
+func TestProblems_SilentReporter(t *testing.T) { inWorld(t, testSilentReporter) }
+
+func testSilentReporter(t *testing.T) {
+	c := startTwoCities(t)
+	cluster := c.sz.playCluster("east", c.release)
+	p := c.hq.promote("prod/web:2", "live", healthyCanary, lastWave)
+	p.waitPhase("soaking", 0)
+	cluster.fallSilent()
+	p.waitRunning("hq/sz", "unknown")
+	p.waitDecisions()
+	time.Sleep(3 * time.Minute)
+	p.waitDecisions("hq/sz", "cluster east", "its reporter is silent")
+	c.hq.requireProblem("rollout-canary", view.SeverityDecision, p.id, "cluster east")
+	cluster.runs(c.release, "healthy")
+	p.waitDecisions()
+}

@@ -36,7 +36,7 @@ func (r RolloutSummary) facts() problem.Rollout {
 		ID: r.ID, Title: r.title(), Wave: r.place(), Phase: r.Phase, Reason: r.Reason, Since: cmp.Or(r.Since, r.Started),
 		Ended: r.Ended != nil, Paused: r.Phase == catalog.RolloutPaused, LeftBehind: r.LeftBehind,
 		AwaitsApproval: r.Phase == catalog.RolloutAwaitingApproval, AwaitsCanary: len(r.Awaited) > 0,
-		StillRunning: r.StillRunning, MayStillRun: r.MayStillRun,
+		StillRunning: r.StillRunning, MayStillRun: r.MayStillRun, UnknownHealth: r.unknownHealth,
 	}
 	for _, x := range r.Refs {
 		repository, _, _ := strings.Cut(x.Ref, ":")

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/fanout-io/fanout/internal/names/states"
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
@@ -54,6 +55,8 @@ type RolloutSummary struct {
 	MayStillRun  []string `json:"mayStillRun,omitempty"`
 	// Sentences has Reason for translations.
 	Sentences Sentences `json:"sentences,omitzero"`
+
+	unknownHealth []problem.UnknownHealth
 }
 
 // RolloutRef is a ref that the rollout updates.
@@ -256,6 +259,7 @@ func summaryOf(r *catalogv1.Rollout) RolloutSummary {
 		}
 	}
 	s.addStillRunning(r)
+	s.addUnknownHealth(r)
 	return s
 }
 

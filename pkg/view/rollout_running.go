@@ -3,6 +3,7 @@ package view
 import (
 	"strings"
 
+	"github.com/fanout-io/fanout/internal/rules/problem"
 	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/reasons"
 	"github.com/fanout-io/fanout/internal/text/sentence"
@@ -29,6 +30,17 @@ func (s *RolloutSummary) addStillRunning(r *catalogv1.Rollout) {
 			s.MayStillRun = append(s.MayStillRun, g.GetGroup())
 		default:
 			s.StillRunning = append(s.StillRunning, g.GetGroup())
+		}
+	}
+}
+
+// addUnknownHealth lists the groups that hold up their wave because they do not report their health.
+func (s *RolloutSummary) addUnknownHealth(r *catalogv1.Rollout) {
+	for _, g := range r.GetGroups() {
+		holdsUpWave := g.GetPhase() == catalog.GroupRunning && running.AwaitsHealth(r, g)
+		if holdsUpWave && g.GetRunning().GetState() == running.Unknown {
+			s.unknownHealth = append(s.unknownHealth,
+				problem.UnknownHealth{Group: g.GetGroup(), Since: g.GetSince().AsTime(), Reason: reasons.Running(g.GetRunning())})
 		}
 	}
 }

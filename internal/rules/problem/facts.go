@@ -40,6 +40,14 @@ type Rollout struct {
 	LeftBehind                                  []string // the groups that its rollback no longer waits for
 	StillRunning                                []string // the groups whose clusters run it after its rollback
 	MayStillRun                                 []string // those that ran it, and have no current report
+	UnknownHealth                               []UnknownHealth
+}
+
+// UnknownHealth is a group whose health a wave awaits, and that does not report it.
+type UnknownHealth struct {
+	Group  string
+	Since  time.Time // when the wave began to wait for it
+	Reason *sentence.Sentence
 }
 
 // Group is the last report of a group.

@@ -143,6 +143,7 @@ func (l *list) addRollout(f Facts, r Rollout) {
 	case r.AwaitsCanary:
 		p.Cause = cause.RolloutCanary
 	default:
+		l.addUnknownHealth(f, r, p)
 		return
 	}
 	p.State, p.Summary = r.Phase, sentence.Quote(r.Reason)

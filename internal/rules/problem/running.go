@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/rules/running"
 	"github.com/fanout-io/fanout/internal/text/sentence"
 )
 
@@ -26,9 +27,32 @@ func (l *list) addStillRunning(f Facts, r Rollout, p Problem) {
 	if len(silent) > 0 {
 		names := sentence.List(silent, maxNamedGroups)
 		p.Summary = sentence.Detailed(p.Summary, sentence.New("rollback-no-report", "no current report from %s", names))
-		p.Fix = sentence.Join(p.Fix, sentence.New("fix-rollback-no-report", "check the reporters and the link of %s", names))
+		p.Fix = sentence.Join(p.Fix, checkReporters(silent))
 	}
 	l.add(p)
+}
+
+// addUnknownHealth adds a problem if a wave has waited for reports longer than a working reporter needs. At the deadline,
+// that silence would fail a good release.
+func (l *list) addUnknownHealth(f Facts, r Rollout, p Problem) {
+	for _, g := range r.UnknownHealth {
+		isOverdue := f.Now != nil && f.Now.Sub(g.Since) >= running.DefaultTTL
+		if !isOverdue {
+			continue
+		}
+		if len(p.Affected) == 0 {
+			p.Since, p.Summary = &g.Since, sentence.Colon(sentence.Value(g.Group), g.Reason)
+		}
+		p.Affected = append(p.Affected, g.Group)
+	}
+	if len(p.Affected) > 0 {
+		p.Cause, p.State, p.Fix = cause.RolloutCanary, r.Phase, checkReporters(p.Affected)
+		l.add(p)
+	}
+}
+
+func checkReporters(groups []string) *sentence.Sentence {
+	return sentence.New("fix-rollback-no-report", "check the reporters and the link of %s", sentence.List(groups, maxNamedGroups))
 }
 
 // inTree returns some groups without those that have left the tree.
