@@ -6,7 +6,10 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -14,6 +17,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 
 	"github.com/fanout-io/fanout/internal/names/cause"
+	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/catalog"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
@@ -180,6 +184,37 @@ func testOnDemandResumes(t *testing.T) {
 	link.Cut()
 	must(t, d.pull("1"))
 	carried(16*mib, 4*mib)
+}
+
+func TestOnDemand_DamagedCache(t *testing.T) { inWorld(t, testOnDemandDamagedCache) }
+
+func testOnDemandDamagedCache(t *testing.T) {
+	d, layer := startDemandTree(t), appLayer(1)
+	d.pushOld(appImage(1))
+	must(t, d.pull("1"))
+	for _, damaged := range [][]byte{make([]byte, len(layer)), layer[:10]} {
+		time.Sleep(2 * time.Minute)
+		files, _ := filepath.Glob(d.sz.dataPath("store/spool/*/*" + digests.Hex(registry.DigestOf(layer)) + "*"))
+		if len(files) != 1 {
+			t.Fatal("the files of the layer are", files)
+		}
+		must(t, os.WriteFile(files[0], damaged, 0o600))
+		must(t, d.sz.readBlob("app/web", layer))
+	}
+}
+
+func TestOnDemand_LogsAnUnknownFailure(t *testing.T) { inWorld(t, testOnDemandLogsAnUnknownFailure) }
+
+func testOnDemandLogsAnUnknownFailure(t *testing.T) {
+	d := startDemandTree(t)
+	d.pushOld(image(101, 1), image(102, 1))
+	d.gd.linkTo(d.sz).Silence()
+	for _, tag := range []string{"1", "2"} {
+		d.sz.pullStatus("app/web:"+tag, "")
+	}
+	if n := strings.Count(d.sz.log.String(), `"WARN","msg":"can't fetch an image on demand"`); n != 1 {
+		t.Errorf("got %d warnings, want 1", n)
+	}
 }
 
 func TestOnDemand_Refuses(t *testing.T) { inWorld(t, testOnDemandRefuses) }

@@ -24,6 +24,8 @@ const (
 	// givesWayFor is how long no fetch starts after a delivery has needed its space. Otherwise a client would take
 	// the space before the delivery tries again.
 	givesWayFor = 30 * time.Second
+	// verifiedFor is how long a cached blob is not verified again. Some clients read a blob in many small ranges.
+	verifiedFor = time.Minute
 )
 
 // fetch keeps a blob in the spool while it arrives, and while clients read it.
@@ -131,17 +133,18 @@ func (s *Site) run(f *fetch) {
 	defer close(f.ended)
 	defer s.remove(f)
 	defer wait.Repeat(f.ctx, checkEvery, func() { s.review(f) })()
+	s.dropIfDamaged(f.ctx, f.request.Digest)
 	wasSpooled := s.isSpooled(f.request.Digest)
 	flight, err := s.Content.Fetcher.Fetch(f.ctx, f.request)
 	if err != nil {
-		f.stop(err)
+		f.stop(s.explain(err))
 		return
 	}
 	defer flight.Release()
 	f.flight = flight
 	close(f.begun)
 	if err := flight.Wait(f.ctx); err != nil {
-		f.stop(err)
+		f.stop(s.explain(err))
 		return
 	}
 	f.complete.Store(true)
@@ -150,6 +153,22 @@ func (s *Site) run(f *fetch) {
 		s.Report.Set()
 	}
 	<-f.ctx.Done()
+}
+
+// dropIfDamaged removes a cached blob that has changed on the disk, so that it is fetched again. A client that gets wrong
+// bytes can't tell the site, and its retries would keep the blob from being evicted.
+func (s *Site) dropIfDamaged(ctx context.Context, digest string) {
+	last, _ := s.verified.Get(digest)
+	if !s.isSpooled(digest) || time.Since(last) < verifiedFor {
+		return
+	}
+	err := s.Content.Local.Store.Spool().Verify(ctx, digest)
+	switch {
+	case err == nil:
+		s.verified.Add(digest, time.Now())
+	case ctx.Err() == nil:
+		s.Logger.Warn("can't use the cached copy of a blob for a pull on demand", "digest", digest, "error", err)
+	}
 }
 
 // review ends a fetch that is no longer needed, or can't succeed.

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/internal/env"
@@ -31,7 +33,7 @@ import (
 )
 
 const (
-	// maxRemembered bounds each of the notes, the answers of the parent and the misses.
+	// maxRemembered bounds each of the notes, the answers of the parent, the verified blobs and the misses.
 	maxRemembered = 1000
 	// maxImages bounds the images whose parts are in memory.
 	maxImages = 256
@@ -61,14 +63,18 @@ type Site struct {
 	images  lru.Cache[string, image] // by root
 	fetches fetches
 	misses  misses
+
+	verified lru.Cache[string, time.Time] // when each cached blob last matched its digest
+	warnings rate.Sometimes               // so that clients can't flood the log
 }
 
 // New returns a site. It serves nothing until Start is called.
 func New(deps Deps) *Site {
 	s := &Site{
 		Deps: deps, answers: newAnswers(), images: lru.New[string, image](maxImages),
-		fetches: fetches{byDigest: map[string]*fetch{}},
-		misses:  misses{counts: lru.NewUnlocked[name, count](maxRemembered, nil), reported: map[name]time.Time{}},
+		fetches:  fetches{byDigest: map[string]*fetch{}},
+		misses:   misses{counts: lru.NewUnlocked[name, count](maxRemembered, nil), reported: map[name]time.Time{}},
+		verified: lru.New[string, time.Time](maxRemembered), warnings: rate.Sometimes{Interval: time.Minute},
 	}
 	s.loadNotes()
 	return s
@@ -121,6 +127,9 @@ func (s *Site) explain(err error) *registry.Miss {
 		return s.postpone(noRoom)
 	case s.Node.Roster().CutOff != nil, s.isDetached():
 		return s.postpone(linkDown)
+	}
+	if !errors.Is(err, context.Canceled) { // the client gets a fixed text, so only the log has the cause
+		s.warnings.Do(func() { s.Logger.Warn("can't fetch an image on demand", "error", err) })
 	}
 	return s.postpone("%s can't fetch the image now, because the sites above it do not send it")
 }
