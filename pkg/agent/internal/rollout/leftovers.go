@@ -30,6 +30,8 @@ func (o *observer) outOfReach(
 		return "", ""
 	}
 	unreported := v.Leftover == status.LeftoverUnreported || watched && v.State.Is(states.Waiting, states.Unknown, states.Failed)
+	missesRollback := o.servesOnDemand(h, ref.Repository) && status.Followed(h) < rec.GetRevision()
+	unreported = unreported || missesRollback
 	mayServe := v.Digest == release || v.Leftover == status.LeftoverUnlisted || v.Pending.GetDigestUnknown()
 	serves := fmt.Sprintf("site %s still serves the release as %s", h.GetSite(), ref)
 	if v.Digest != release {

@@ -62,6 +62,9 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 		return
 	}
 	state, silent, err := c.askRunning(o, r, g, changed)
+	if !o.healthCounts(r, g, state) {
+		return
+	}
 	if !awaited {
 		seen.Running = printable(lastKnown(g.GetRunning(), state, err))
 		return

@@ -19,7 +19,7 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 	for i, it := range r.GetItems() {
 		s := subjectOf(it)
 		movedByAnother := it.GetSupersededBy() != "" && !rolledBack
-		if movedByAnother || !o.fabric.Wants(g.GetGroup(), s.ref) {
+		if movedByAnother || !o.canPull(g.GetGroup(), s.ref) {
 			continue
 		}
 		before := g.GetBefore()[i]
@@ -36,7 +36,7 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 	for _, it := range r.GetUnchanged() {
 		s := subjectOf(it)
 		rec, _ := o.snap.Get(s.ref) // the rollout does not hold it, so it may have moved
-		if o.fabric.Wants(g.GetGroup(), s.ref) && catalog.ShownBy(rec, g.GetGroup()) == s.digest {
+		if o.canPull(g.GetGroup(), s.ref) && catalog.ShownBy(rec, g.GetGroup()) == s.digest {
 			others = append(others, s)
 		}
 	}
