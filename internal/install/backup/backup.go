@@ -4,6 +4,7 @@ package backup
 
 import (
 	"archive/tar"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/files"
 	"github.com/fanout-io/fanout/internal/files/atomicfile"
+	"github.com/fanout-io/fanout/internal/names/digests"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -25,6 +27,8 @@ const (
 	catalogFile = "catalog.saved"
 	// noteFile is written to the agent's data directory after each backup.
 	noteFile = "last-backup"
+	// digestRecord is the PAX record with the digest of a file. tar warns of keys that it does not know, but ignores this one.
+	digestRecord = "comment"
 )
 
 // Contents lists what belongs into an archive. All paths are absolute.
@@ -98,7 +102,7 @@ func addFile(archive *tar.Writer, name string) error {
 	return add(archive, f, name)
 }
 
-// add adds a file with its mode, its owner and its exact time, which decides which of two authorities is newer.
+// add adds a file with its digest, its mode, its owner and its exact time, which decides which of two authorities is newer.
 func add(archive *tar.Writer, f *os.File, as string) error {
 	info, err := f.Stat()
 	if err != nil {
@@ -109,6 +113,11 @@ func add(archive *tar.Writer, f *os.File, as string) error {
 		return err
 	}
 	header.Name, header.Format = strings.TrimPrefix(filepath.ToSlash(as), "/"), tar.FormatPAX
+	sum := sha256.New()
+	if _, err := io.Copy(sum, io.NewSectionReader(f, 0, header.Size)); err != nil {
+		return err
+	}
+	header.PAXRecords = map[string]string{digestRecord: digests.Sum(sum)}
 	if err := archive.WriteHeader(header); err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/fanout-io/fanout/internal/files"
+	"github.com/fanout-io/fanout/internal/names/digests"
 )
 
 const (
@@ -28,6 +29,8 @@ var (
 	errNoBackup = errors.New(`it is not a file from "fanoutctl backup"`)
 	// errTruncated is the error for a backup of which the end is missing.
 	errTruncated = errors.New("the backup ends early")
+	// errDamaged is the error for a backup in which a file does not match its digest.
+	errDamaged = errors.New("the backup is damaged")
 )
 
 // File is one file of a backup.
@@ -38,7 +41,8 @@ type File struct {
 	Mode     fs.FileMode
 	Modified time.Time
 
-	owner owner
+	owner  owner
+	digest string // older backups have none
 }
 
 // Archive is a backup that is being read.
@@ -50,8 +54,21 @@ type Archive struct {
 	Catalog io.Reader
 }
 
-// Read reads a backup up to its catalog, which comes last.
+// Read reads a backup up to its catalog, which comes last and has its own checksum. It verifies the other files.
 func Read(r io.Reader) (*Archive, error) {
+	archive, err := readUnverified(r)
+	if err != nil {
+		return nil, err
+	}
+	for _, f := range append([]File{archive.Config}, archive.Files...) {
+		if digests.Valid(f.digest) && digests.Of(f.Data, f.digest) != f.digest {
+			return nil, fmt.Errorf("%w: %q does not match its checksum", errDamaged, f.Path)
+		}
+	}
+	return archive, nil
+}
+
+func readUnverified(r io.Reader) (*Archive, error) {
 	buffered := bufio.NewReader(r)
 	isTar, err := isArchive(buffered)
 	if err != nil {
@@ -89,7 +106,8 @@ func Read(r io.Reader) (*Archive, error) {
 			return nil, readError(err)
 		}
 		all = append(all, File{Path: path, Data: data, Mode: header.FileInfo().Mode().Perm(), Modified: header.ModTime,
-			owner: owner{user: header.Uname, group: header.Gname, uid: header.Uid, gid: header.Gid}})
+			owner:  owner{user: header.Uname, group: header.Gname, uid: header.Uid, gid: header.Gid},
+			digest: header.PAXRecords[digestRecord]})
 	}
 }
 
@@ -99,7 +117,7 @@ func CatalogIn(r io.Reader) (io.Reader, error) {
 	if isTar, err := isArchive(buffered); !isTar {
 		return buffered, err
 	}
-	archive, err := Read(buffered)
+	archive, err := readUnverified(buffered) // the catalog is still of use if another file is damaged
 	if err != nil {
 		return nil, err
 	}

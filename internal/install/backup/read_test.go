@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"os"
 	"path/filepath"
 	"testing"
 )
@@ -29,6 +30,39 @@ func TestRead_RefusesPathsThatClimb(t *testing.T) {
 	archive := archiveOf(t, "x", "etc/fanout/fanoutd.yaml", "../x", "etc/fanout/catalog.saved")
 	if _, err := Read(bytes.NewReader(archive)); !errors.Is(err, errNoBackup) {
 		t.Error(err)
+	}
+}
+
+func TestRead_RefusesADamagedFile(t *testing.T) {
+	dir := t.TempDir()
+	config, key := filepath.Join(dir, "fanoutd.yaml"), filepath.Join(dir, "ca.key")
+	if err := errors.Join(os.WriteFile(config, []byte("site: a"), 0o600), os.WriteFile(key, []byte("the key"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	saved, err := os.Create(catalogBeside(config))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer saved.Close()
+	var intact bytes.Buffer
+	contents := Contents{Files: []string{config, key}, Catalog: saved.Name()}
+	if err := contents.Write(&intact, saved); err != nil {
+		t.Fatal(err)
+	}
+	withoutDigests := archiveOf(t, "x", "etc/fanoutd.yaml", "etc/catalog.saved")
+	for _, archive := range [][]byte{intact.Bytes(), withoutDigests} {
+		if _, err := Read(bytes.NewReader(archive)); err != nil {
+			t.Error(err)
+		}
+	}
+	for _, content := range []string{"site: a", "the key"} {
+		damaged := bytes.Replace(intact.Bytes(), []byte(content), make([]byte, len(content)), 1)
+		if _, err := Read(bytes.NewReader(damaged)); !errors.Is(err, errDamaged) {
+			t.Errorf("without %q: %v", content, err)
+		}
+		if _, err := CatalogIn(bytes.NewReader(damaged)); err != nil {
+			t.Errorf("the catalog without %q: %v", content, err)
+		}
 	}
 }
 
