@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/internal/text/phrase"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -50,7 +51,7 @@ func (t *Targets) Want(p Problem) bool {
 }
 
 func (n *notifier) wants(p Problem) bool {
-	isStep := p.Subject.Rollout != "" && p.State != "" // such as a pause
+	isStep := p.Cause == cause.RolloutPaused || p.Cause == cause.RolloutApproval
 	if !n.wantsProblems() || isStep && n.wantsRollouts() {
 		return false
 	}

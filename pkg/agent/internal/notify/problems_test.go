@@ -32,7 +32,7 @@ func outage(group string, affected ...string) Problem {
 }
 
 func TestTargets_WhoGetsWhat(t *testing.T) {
-	paused := Problem{ID: "paused", State: "paused", Subject: view.Subject{Group: "hq", Rollout: "r1"}}
+	paused := Problem{ID: "paused", Cause: "rollout-paused", Subject: view.Subject{Group: "hq", Rollout: "r1"}}
 	for to, want := range map[config.Notify][]string{
 		{}:                                {"step"},
 		{About: "problems"}:               {"hq/gd", "hq/gdx", "paused"},
