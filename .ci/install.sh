@@ -18,6 +18,19 @@ need() {
 	fi
 }
 
+# unpack PROGRAM [PACKAGE] is like need, for a package whose install would start a server on all addresses. It only unpacks
+# the files. Their directory is the same in each run, since another PATH makes Go run cached tests again.
+unpack() {
+	package=${2:-$1}
+	unpacked=${XDG_CACHE_HOME:-$HOME/.cache}/fanout-test/$package
+	PATH=$PATH:$unpacked/usr/bin:$unpacked/usr/sbin
+	if can_add "$1"; then
+		mkdir -p "$unpacked"
+		(cd "$work" && apt-get download -qq "$package" && dpkg -x "$package"_*.deb "$unpacked") >/dev/null ||
+			echo "$1 was not unpacked" >&2
+	fi
+}
+
 need npm
 need jq
 if is_selected processes || is_selected long; then
@@ -30,6 +43,9 @@ if is_selected long; then
 	need chromium
 	need ansible-playbook ansible-core
 	need /lib/systemd/systemd systemd
+	need sudo
+	need ssh openssh-client
+	need sshd libwrap0 # the library that the unpacked sshd lacks
 fi
 if is_selected cluster; then
 	need containerd
@@ -47,14 +63,9 @@ if is_selected cluster; then
 	fi
 fi
 
-# This package is only unpacked, because it would start a server on all addresses. Its directory is the same in each run,
-# since another PATH makes Go run cached tests again.
-unpacked=${XDG_CACHE_HOME:-$HOME/.cache}/fanout-test/docker-registry
-PATH=$PATH:$unpacked/usr/bin
-if can_add docker-registry; then
-	mkdir -p "$unpacked"
-	(cd "$work" && apt-get download -qq docker-registry && dpkg -x docker-registry_*.deb "$unpacked") >/dev/null ||
-		echo "docker-registry was not unpacked" >&2
+unpack docker-registry
+if is_selected long; then
+	unpack sshd openssh-server
 fi
 command -v jq >/dev/null || skipped "the jq filters in the commands of the manual: jq is not in PATH"
 

@@ -218,16 +218,16 @@ func TestAnsible_Long(t *testing.T) {
 	f.hosts["gd-a"].run("sed -i /misspelled/d /etc/fanout/fanoutd.yaml")
 	first.run("tar -tf /var/backups/fanout/before-2.tar")
 
-	// A member does not come back. No later one is touched, even if the next run leaves that member out.
+	// A member does not come back. No later member is touched, even if the next run leaves that one out.
 	f.play("upgrade.yml --limit sz-a,hq-a")
 	const fault = "etc/systemd/system/fanoutd.service.d/fault.conf"
 	second.appendFile(fault, "[Service]\nExecStartPre=/bin/false\n")
 	f.write("host_vars/hq-b.yml", fmt.Sprintf("{ansible_host: '%d', fanout_wait_seconds: 30}", second.pid), 0o600)
 	f.stops("upgrade.yml", "the agent does not answer")
-	f.stops("upgrade.yml --limit hq-c,gd-a -e fanout_wait_seconds=2", "the agent does not answer")
+	f.stops("upgrade.yml --limit hq-c -e fanout_wait_seconds=2", "the agent does not answer")
 	f.setAddress("hq-b", 0)
-	f.stops("upgrade.yml --limit hq-c,gd-a", "unreachable=1")
-	f.hasVersions("2 2 2 1 1")
+	f.stops("upgrade.yml --limit hq-c,gd-a", `unreachable or not ready: hq-c"`)
+	f.hasVersions("2 2 2 1 2")
 
 	f.setAddress("hq-b", second.pid)
 	second.run(`sh -ec "rm /` + fault + `; systemctl daemon-reload"`)

@@ -5,6 +5,8 @@
   gather_facts: false
   vars_files: [vars/main.yml, vars/keys.yml]
   tasks:
+    - ansible.builtin.import_tasks: tasks/groups.yml
+    - ansible.builtin.import_tasks: tasks/keepalive.yml
     - ansible.builtin.import_tasks: tasks/facts.yml
 
     - name: Look for a site

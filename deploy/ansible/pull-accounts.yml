@@ -8,6 +8,7 @@
     list_accounts: fanoutctl pull-account list --output json --server
   tasks:
     - ansible.builtin.import_tasks: tasks/groups.yml
+    - ansible.builtin.import_tasks: tasks/keepalive.yml
 
     - name: Leave out the sites that have no Harbor
       ansible.builtin.meta: end_host

@@ -1,5 +1,3 @@
-- ansible.builtin.import_tasks: groups.yml
-
 - name: Find the architecture and the package manager
   ansible.builtin.setup:
     gather_subset: ["!all", "!min", platform, pkg_mgr]

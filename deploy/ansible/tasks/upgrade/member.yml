@@ -1,0 +1,33 @@
+- name: Upgrade one member of each group
+  vars:
+    others: "{{ members | reject('eq', inventory_hostname) | list }}"
+    ready_others: "{{ other.results | default([]) | selectattr('rc', 'defined') | rejectattr('rc') | list }}"
+    others_are_ready: "{{ ready_others | length == others | length }}"
+  block:
+    # If another member is down, this restart could cost the group its majority.
+    - name: Check that the other members are ready
+      ansible.builtin.command: fanoutd --config {{ config }} --ready
+      delegate_to: "{{ item }}"
+      loop: "{{ others }}"
+      register: other
+      until: other is succeeded
+      retries: "{{ wait_retries }}"
+      delay: 2
+      changed_when: false
+      ignore_errors: true
+      ignore_unreachable: true
+
+    - name: Hold the group if they are not
+      ansible.builtin.group_by: {key: fanout_held}
+      when: not others_are_ready
+      changed_when: false
+
+    - name: Install the package, which restarts the agent
+      ansible.builtin.command: timeout {{ wait_seconds }} {{ package.install }}
+      when: others_are_ready
+      register: installation
+
+    - ansible.builtin.import_tasks: verify.yml
+      when: installation is not skipped
+  rescue:
+    - ansible.builtin.import_tasks: failure.yml

@@ -1,0 +1,46 @@
+- ansible.builtin.import_tasks: ../facts.yml
+- ansible.builtin.import_tasks: ../copy.yml
+
+- name: Read the new version
+  ansible.builtin.command: "{{ package.file_version }}"
+  register: offered
+  changed_when: false
+
+# An agent that is down can't be saved, and the new package may be what repairs it.
+- name: Save headquarters
+  vars:
+    backup: /var/backups/fanout/before-{{ offered.stdout }}.tar
+  ansible.builtin.shell:
+    cmd: |
+      systemctl --quiet is-active fanoutd || exit 0
+      mkdir -p {{ backup | dirname }} && fanoutctl backup {{ backup | quote }}
+    creates: "{{ backup }}"
+  when: installed.stdout != offered.stdout and inventory_hostname in headquarters
+
+- name: Check the configuration with the new program
+  ansible.builtin.shell: |
+    set -e
+    trap 'rm -f {{ cache }}/fanoutd' EXIT
+    {{ package.extract_agent }} >{{ cache }}/fanoutd
+    test -s {{ cache }}/fanoutd
+    chmod +x {{ cache }}/fanoutd
+    {{ cache }}/fanoutd --config {{ config }} --check
+  when: installed.stdout != offered.stdout
+  changed_when: false
+
+- name: Ask whether the agent is ready before its upgrade
+  ansible.builtin.command: fanoutd --config {{ config }} --ready
+  when: installed.stdout != offered.stdout
+  register: before
+  changed_when: false
+  failed_when: false
+
+- name: Note the agents that are not
+  ansible.builtin.group_by: {key: fanout_unready}
+  when: before is not skipped and before.rc != 0
+  changed_when: false
+
+# With this check, a second run stops at the same failure as the first, and gives a bad package to no further site.
+- name: Check the sites that already have the package
+  ansible.builtin.include_tasks: verify.yml
+  when: installed.stdout == offered.stdout

@@ -1,0 +1,32 @@
+- ansible.builtin.import_tasks: ../ready.yml
+
+- name: Read the versions
+  ansible.builtin.shell: "{{ item }}"
+  loop:
+    - "{{ package.installed_version }}"
+    - /usr/bin/fanoutctl version --server unix:{{ data_dir | quote }}/fanoutd.sock --output json
+    - /usr/bin/fanoutd --version
+  register: versions
+  changed_when: false
+
+- name: Check that the package was accepted
+  ansible.builtin.fail:
+    msg: >-
+      The site has kept {{ versions.results[0].stdout }}, which is newer than {{ offered.stdout }}.
+      To go back, follow docs/upgrade.md.
+  when: versions.results[0].stdout != offered.stdout
+
+- name: Check that the new agent runs
+  vars:
+    running: "{{ (versions.results[1].stdout | from_json).server.version | default('unknown') }}"
+    packaged: "{{ versions.results[2].stdout.split() | last }}"
+  ansible.builtin.fail:
+    msg: >-
+      The running agent's version is {{ running }}, and not {{ packaged }}.
+      Remove /usr/local/bin/fanoutd if it exists, and run "systemctl reload fanoutd && systemctl restart fanoutd".
+      The reload checks the configuration. {{ installation.stderr | default('') }}
+  when: running != packaged
+
+- name: Count the site as upgraded
+  ansible.builtin.group_by: {key: fanout_upgraded}
+  changed_when: false
