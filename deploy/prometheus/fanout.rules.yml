@@ -216,7 +216,8 @@ groups:
       description: No majority decides which is right, so all continue. fanoutctl doctor names them and says what to do.
       runbook: docs/alerts.md#fanoutstatediffers
   - alert: FanoutVersionsDiffer
-    expr: count(count by (version) (fanout_build_info)) > 1
+    # Leaders report the sites that Prometheus can't reach. The range keeps a change of leader from restarting the week.
+    expr: count(count by (version) (fanout_build_info or last_over_time(fanout_site_build_info[15m]))) > 1
     for: 7d
     labels: {severity: info}
     annotations:

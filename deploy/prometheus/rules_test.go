@@ -204,6 +204,25 @@ func TestRolloutFailed(t *testing.T) {
 	}
 }
 
+// TestVersionsDiffer: the alert fires for a city that only headquarters reports, also if the leader changes in that week.
+func TestVersionsDiffer(t *testing.T) {
+	rules := load(t)
+	rule := rules[slices.IndexFunc(rules, func(r rulefmt.Rule) bool { return r.Alert == "FanoutVersionsDiffer" })]
+	// Nobody leads from minute 5000 to 5010. The city is upgraded in minute 10100.
+	const series = `fanout_build_info{version="2",instance="a"} 1x10200
+		fanout_build_info{version="2",instance="b"} 1x10200
+		fanout_site_build_info{group="hq/sz",site="sz-a",version="1",instance="a"} 1x4999
+		fanout_site_build_info{group="hq/sz",site="sz-a",version="1",instance="b"} _x5010 1x5089
+		fanout_site_build_info{group="hq/sz",site="sz-a",version="2",instance="b"} _x10100 1x100`
+	const week = 7 * 24 * 60
+	at := evaluate(t, rule, series, 10120)
+	for minute, want := range map[int]string{week - 1: "", week: "{}", 10120: ""} {
+		if at[minute] != want {
+			t.Errorf("minute %d: %q, want %q", minute, at[minute], want)
+		}
+	}
+}
+
 // TestDashboard: what the dashboard asks for are expressions, once Grafana has put its variables in.
 func TestDashboard(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join("..", "grafana", "fanout.json"))

@@ -131,3 +131,26 @@ func TestMetrics_LastSuccessOutlivesARestart(t *testing.T) {
 		t.Errorf("after a restart: %f, want %d", got, at.Unix())
 	}
 }
+
+// TestMetrics_VersionsOfSites: headquarters has the version of a city, also after that city has become unreachable.
+func TestMetrics_VersionsOfSites(t *testing.T) { inWorld(t, testVersionsOfSites) }
+
+func testVersionsOfSites(t *testing.T) {
+	sites := start(t, spec{name: "hq-a", group: "hq"}, spec{name: "gd-a", group: "hq/gd"}, spec{name: "sz-a", group: "hq/gd/sz"})
+	waitSeries := func(series string) {
+		t.Helper()
+		eventually(t, "headquarters has "+series, func() error {
+			if value, _ := sites["hq-a"].metric(series); value != 1 {
+				return fmt.Errorf("its value is %v", value)
+			}
+			return nil
+		})
+	}
+	const cityVersion = `fanout_site_build_info{group="hq/gd/sz",site="sz-a",version="test"}`
+	waitSeries(`fanout_site_build_info{group="hq",site="hq-a",version="test"}`)
+	waitSeries(cityVersion)
+
+	sites["sz-a"].kill()
+	waitSeries(`fanout_site_state{group="hq/gd/sz",site="sz-a",state="unreachable"}`)
+	waitSeries(cityVersion)
+}

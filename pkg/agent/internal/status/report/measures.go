@@ -114,6 +114,9 @@ var (
 
 	descSiteState = prometheus.NewDesc("fanout_site_state",
 		"1 for the current state of a site. Only at roots, for the sites of their group and of the groups below.", []string{"group", "site", "state"}, nil)
+	descSiteBuild = prometheus.NewDesc("fanout_site_build_info",
+		"1, with the version that the agent of a site last reported. Only at roots.",
+		[]string{"group", "site", "version"}, nil)
 	descSiteLag = prometheus.NewDesc("fanout_site_lag_revisions",
 		"Revisions of the catalog that a site has not received yet. Only at roots.", []string{"group", "site"}, nil)
 	descSiteLagTime = prometheus.NewDesc("fanout_site_lag_seconds",
@@ -141,6 +144,7 @@ func (m *Measures) Describe(ch chan<- *prometheus.Desc) {
 		descCertLifetime, descPending, descUnpublished, descConflicts, descDeletions, descExisting, descSpans,
 		descSpansSent, descTerm, descHasRoot, descSigningKey, descProblems, descBackup,
 		descSiteState, descSiteLag, descSiteLagTime, descSiteLeft, descSitePending, descSiteAccepted, descSiteContact,
+		descSiteBuild,
 	} {
 		ch <- d
 	}
@@ -242,6 +246,9 @@ func (m *Measures) below(ch chan<- prometheus.Metric) {
 	for _, h := range view.Sites {
 		group, site := h.GetGroup(), h.GetSite()
 		gauge(ch, descSiteState, 1, group, site, string(states.OfSite(h)))
+		if version := h.GetVersion(); version != "" {
+			gauge(ch, descSiteBuild, 1, group, site, version)
+		}
 		if t := h.GetLastContact(); t.IsValid() {
 			gauge(ch, descSiteContact, float64(t.AsTime().UnixMilli())/1000, group, site)
 		}
