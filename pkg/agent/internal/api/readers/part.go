@@ -179,6 +179,7 @@ func (p part) tree(r *adminv1.TreeResponse) *adminv1.TreeResponse {
 func (p part) where(r *adminv1.WhereResponse) *adminv1.WhereResponse {
 	r = proto.CloneOf(r)
 	r.Sites = slices.DeleteFunc(r.GetSites(), func(s *adminv1.SiteRef) bool { return !p.sees(s.GetGroup()) })
+	r.Running = slices.DeleteFunc(r.GetRunning(), func(g *adminv1.GroupRunning) bool { return !p.sees(g.GetGroup()) })
 	r.Unpublished, r.Unread, r.Notes = nil, nil, nil // about headquarters
 	return r
 }

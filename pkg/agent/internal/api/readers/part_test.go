@@ -29,6 +29,8 @@ func TestPart(t *testing.T) {
 			Groups: []*adminv1.TreeGroup{{Group: "hq", Root: "secret"}, {Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}}}),
 		"where": p.where(&adminv1.WhereResponse{Ref: "a:1", Unpublished: pushes, Unread: unread, Notes: []string{"secret"},
 			Sites: []*adminv1.SiteRef{{Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}, {Group: "hq", Site: "secret"}}}),
+		"running": p.where(&adminv1.WhereResponse{
+			Running: []*adminv1.GroupRunning{{Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}}}),
 		"links": p.links(&adminv1.LinksResponse{Links: []*adminv1.Link{{Group: "hq/gd"}, {Group: "hq/gd/sz"}, {Group: "hq/hn"}},
 			Absent: []*adminv1.Absent{{Group: "hq", Site: "secret"}}}),
 		"regional": p.rollouts(&adminv1.RolloutsResponse{Regional: []*adminv1.RegionalRollout{
