@@ -279,17 +279,26 @@ func (d Describe) writeSite(b *described) {
 	b.line("Incarnation", d.Incarnation)
 	b.line("Version", m.Version)
 	b.line("Last contact", ago(d.AsOf, m.LastContact))
+	if m.Stale && m.LastContact != nil {
+		b.line("Known from", "its last report, at "+stamp(m.LastContact))
+	}
 	b.line("Certificate", untilText(d.AsOf, m.CertificateExpires))
 	b.line("Disk", disksText(m))
-	if m.BytesLeft > 0 {
+	switch {
+	case m.Stale && m.BytesLeft > 0:
+		b.line("Bytes left", "unknown; "+Bytes(m.BytesLeft)+" in its last report")
+	case m.BytesLeft > 0:
 		left := append([]string{Bytes(m.BytesLeft)}, nonEmpty(rate(m.Rate))...)
 		left = append(left, nonEmpty(etaText(m.EtaSeconds))...)
 		b.line("Bytes left", strings.TrimSpace(strings.Join(left, ", ")))
 	}
 	d.writeTransfers(b)
-	if d.Pending == nil {
-		return
+	if d.Pending != nil {
+		d.writePending(b, m)
 	}
+}
+
+func (d Describe) writePending(b *described, m Member) {
 	more := d.PendingTotal - min(uint64(len(*d.Pending)), d.PendingTotal)
 	if len(*d.Pending) == 0 {
 		text := m.nothingPending()
@@ -308,7 +317,11 @@ func (d Describe) writeSite(b *described) {
 		rows = append(rows, []cell{plain(p.Ref), state(p.State), plain(digests.Short(p.Want)),
 			number(bytesText(p.BytesLeft)), plain(ago(d.AsOf, p.Since)), plain(reason)})
 	}
-	b.part(fmt.Sprintf("Pending, %d of %s", len(rows), Plural(int(d.PendingTotal), "ref")),
+	title := "Pending"
+	if m.Stale {
+		title = "Pending then"
+	}
+	b.part(fmt.Sprintf("%s, %d of %s", title, len(rows), Plural(int(d.PendingTotal), "ref")),
 		table(b.s, []string{"REF", "STATE", "WANT", "BYTES LEFT", "SINCE", "REASON"}, rows))
 	if more > 0 {
 		fmt.Fprintf(b, "and %d more\n", more)

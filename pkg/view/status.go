@@ -133,7 +133,7 @@ func (d *Status) count(g Group) {
 		if m.facts().Healthy(d.AsOf) && !affectsAll {
 			d.HealthySites++
 		}
-		if m.BytesLeft > 0 {
+		if m.BytesLeft > 0 && !m.Stale {
 			d.BytesLeft += m.BytesLeft
 			d.SitesFetching++
 		}

@@ -270,3 +270,14 @@ func TestStatus_ProblemOfAWholeGroup(t *testing.T) {
 		}
 	}
 }
+
+// What a silent site had left in its last report is not on its way.
+func TestStatus_SilentSiteDoesNotFetch(t *testing.T) {
+	tree := Tree{Groups: []Group{
+		groupOfOne("hq", Member{Site: "hq-a", State: "syncing", BytesLeft: 1}),
+		groupOfOne("hq/gd", Member{Site: "gd-a", State: "unreachable", Stale: true, BytesLeft: 2}),
+	}}
+	if d := StatusOf(tree, Rollouts{}, Conflicts{}, Deletions{}); d.SitesFetching != 1 || d.BytesLeft != 1 {
+		t.Errorf("%d sites fetch %d bytes", d.SitesFetching, d.BytesLeft)
+	}
+}

@@ -8,6 +8,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -155,6 +156,9 @@ type Member struct {
 	TakenOverRepositories *[]string `json:"takenOverRepositories,omitempty"`
 	// Standby means that the site is a standby of headquarters.
 	Standby bool `json:"standby,omitempty"`
+	// Stale means that the site is not reporting. Figures such as BytesLeft and Pending are then those of LastContact,
+	// so 0 does not mean that the site lacks nothing.
+	Stale bool `json:"stale,omitempty"`
 }
 
 // OtherCause is one of Member.OtherCauses. Cause is the exact one.
@@ -222,6 +226,7 @@ func TreeOf(r *adminv1.TreeResponse) Tree {
 				Mend: m.GetTrouble().GetMend(), Error: m.GetTrouble().GetError(),
 				Platforms: strings.Join(m.GetPlatforms(), ", "), RegistryOpen: m.GetRegistryOpen(),
 				Standby:            m.GetStandby(),
+				Stale:              states.OfSite(m).Silent(),
 				SharesRegistryWith: strings.Join(m.GetSharesRegistryWith(), ", "),
 				RegistryOpenSince:  moment(m.GetRegistryOpenSince()),
 				Safekeeping:        safekeepingOf(m.GetSafekeeping()),

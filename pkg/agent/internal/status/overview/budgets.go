@@ -6,6 +6,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
 
+	"github.com/fanout-io/fanout/internal/names/states"
 	"github.com/fanout-io/fanout/pkg/agent/internal/link/budgets"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status"
 )
@@ -22,7 +23,7 @@ func (o *Overview) addEstimates(groups []*adminv1.TreeGroup, reports []*treev1.G
 	for _, g := range groups {
 		var limited budgets.Route
 		for _, m := range g.GetMembers() {
-			if m.GetBytesLeft() == 0 {
+			if m.GetBytesLeft() == 0 || states.OfSite(m).Silent() {
 				continue
 			}
 			var route []status.Link
