@@ -25,15 +25,13 @@ import (
 // catalog here, and rec what the site's group should show.
 func (w *Why) Judge(resp *adminv1.WhyResponse, raw, rec *catalogv1.Record) {
 	resp.Digest, resp.Revision = catalog.TagDigest(rec), raw.GetRevision()
-	back := w.Overview.NewestBack(raw)
+	explainHeld := w.Overview.HeldTags().Explainer(raw)
 	for _, h := range resp.GetHops() {
 		h.Want = raw.GetRevision()
 		h.Trouble = status.CorrectReported(h.GetSite(), h.GetReason(), h.GetTrouble())
 		w.addWave(h, raw)
+		h.Trouble = explainHeld(h.GetTrouble())
 		if w.Config.Headquarters() {
-			if len(raw.GetReleases()) > 0 {
-				h.Trouble = causes.HeldFor(h.GetTrouble(), catalog.RefOf(raw), back)
-			}
 			h.Trouble = causes.FrozenBack(h.GetTrouble(), w.Node.Catalog().RolledBack(h.GetDigest()))
 		}
 	}

@@ -21,12 +21,15 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 	}
 	out := &adminv1.PendingResponse{Site: site, Group: h.GetGroup(), AsOf: timestamppb.New(o.Env.Now()),
 		RefsTotal: max(h.GetPendingTotal(), uint64(len(refs)))}
-	versions := o.Versions()
+	versions, held, outages := o.Versions(), o.HeldTags(), o.Outages()
 	for _, ref := range refs {
 		at, pending := &adminv1.SiteRef{Site: site, Group: h.GetGroup()}, view.Pending(site, ref)
 		switch rec, ok := o.Node.Catalog().Get(ref); {
 		case ok:
 			at = o.SiteRef(view, h, ref, rec)
+			if t := held.Explainer(rec)(at.GetTrouble()); t != at.GetTrouble() {
+				status.SetProblem(at, t)
+			}
 		case tree.Unpublished(pending): // a first push has no record yet
 			status.FillReported(at, pending)
 		default:
@@ -37,8 +40,11 @@ func (o *Overview) Pending(site string, refs []catalog.Ref) *adminv1.PendingResp
 		}
 		if s := states.Of(at); s.Missing() && s != states.Expired || pending.GetReferrers() {
 			versions.AddTo(ref, at)
-			out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: at,
-				Trouble: pending.GetTrouble()})
+			problem := outages.Redirect(h.GetGroup(), at.GetTrouble()) // the site's own words may be out of date
+			if pending.GetReferrers() {
+				problem = pending.GetTrouble()
+			}
+			out.Refs = append(out.Refs, &adminv1.PendingAtSite{Ref: ref.String(), At: at, Trouble: problem})
 		}
 	}
 	return out

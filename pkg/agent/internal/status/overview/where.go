@@ -32,12 +32,10 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 	}
 	view := o.Node.Health(ref)
 	w.Sites = o.siteRefs(view, ref, rec)
-	if o.Config.Headquarters() && len(rec.GetReleases()) > 0 {
-		back := o.NewestBack(rec)
-		for _, s := range w.Sites {
-			if t := causes.HeldFor(s.GetTrouble(), ref, back); t != s.GetTrouble() {
-				status.SetProblem(s, t)
-			}
+	explainHeld := o.HeldTags().Explainer(rec)
+	for _, s := range w.Sites {
+		if t := explainHeld(s.GetTrouble()); t != s.GetTrouble() {
+			status.SetProblem(s, t)
 		}
 	}
 	w.Unpublished, w.Unread = o.UnpublishedPushesOf(view, ref), o.UnreadRegistries()
@@ -52,9 +50,9 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 	return w
 }
 
-// NewestBack returns, at headquarters, the rollout after which the newest release of a record should not ship again; nil if there
+// newestBack returns, at headquarters, the rollout after which the newest release of a record should not ship again; nil if there
 // is none.
-func (o *Overview) NewestBack(rec *catalogv1.Record) *catalogv1.Rollout {
+func (o *Overview) newestBack(rec *catalogv1.Record) *catalogv1.Rollout {
 	if !o.Config.Headquarters() || len(rec.GetReleases()) == 0 {
 		return nil
 	}
