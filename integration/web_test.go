@@ -33,6 +33,7 @@ func (l webLook) screenshot(name string) {
 	if *webScreenshots == "" {
 		return
 	}
+	l.page.Wait(l.t, waitLimit, "nothing is loading", `!document.querySelector('main p.quiet[role=status]')`)
 	png := l.page.Screenshot(l.t)
 	if len(png) > 150<<10 {
 		l.t.Errorf("the screenshot %s has %d bytes", name, len(png))
@@ -132,7 +133,10 @@ spec:
 	looks[0].page.Wait(t, waitLimit, "the clock runs", fmt.Sprintf(`document.querySelector('.clock')?.textContent !== %q`, first))
 	for _, l := range looks {
 		l.at("/rollouts", "the rollout is listed", reads("shop/web:stable"))
-		l.at("/images", "the images are listed", reads("base/os:12", "shop/web:2.5.0"))
+		l.at("/images", "the images are listed", reads("base/os", "shop/web", "2.5.0"))
+		l.at("/images?repository=base/os", "one repository", `document.querySelectorAll('.repository').length === 1`)
+		l.at("/", "the rollout is on the front page", `document.querySelectorAll('.front-rollouts .bar').length === 3`)
+		l.at("/sites?label=tier%3Dprovince", "only provinces", reads("gd-a")+" && !"+reads("sz-a"))
 		l.at("/events", "events are listed", reads("shop/web:2.5.0")+` && document.querySelector('[title=Published]')`)
 		l.at("/conflicts", "there is none", `document.querySelector('.calm-note')`)
 		l.at("/site/gd-a", "the site's facts", reads("gd-a", "embedded"))
@@ -165,6 +169,7 @@ spec:
 		if i == 0 {
 			l.screenshot("province")
 		}
+		l.at("/sites", "only its own sites", reads("gd-a", "sz-a")+" && !"+reads("hq-a"))
 		l.at("/site/sz-a", "a site below", reads("sz-a", "embedded"))
 		l.at("/ref/shop/web:2.4.1", "its sites", fmt.Sprintf(`document.querySelectorAll('.cell').length === %d`, map[bool]int{true: 2, false: 3}[*webScreenshots == ""]))
 		l.at("/rollouts", "the rollout of the region", reads(id, "shop/web:stable", "2.4.1", "shenzhen"))
@@ -181,6 +186,10 @@ func problemsAndHistory(t *testing.T, city *site, looks []webLook) {
 	for _, l := range looks {
 		l.at("/", "the city is a problem", manualLink)
 		l.screenshot("problems-" + l.name)
+		l.at("/sites", "the city comes first", `document.querySelector('tbody tr:first-child .dead')`)
+		l.screenshot("sites-" + l.name)
+		l.at("/site/"+city.name, "the time of its last report", `document.querySelector('main .callout b')`)
+		l.screenshot("silent-" + l.name)
 		l.at("/history", "the outage is recorded", `document.querySelector('.history .was-error')`)
 		l.page.Click(t, `[data-key="history `+city.group+`"]`)
 		l.page.Wait(t, waitLimit, "the outage is listed", `document.querySelector('.history-details a')`)

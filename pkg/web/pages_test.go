@@ -84,6 +84,8 @@ func TestPages_Long(t *testing.T) {
 	t.Run("Province", func(t *testing.T) { inProvince(t, b) })
 	t.Run("History", func(t *testing.T) { historyBars(t, b) })
 	t.Run("Search", func(t *testing.T) { search(t, b) })
+	t.Run("Fleet", func(t *testing.T) { fleetPages(t, b) })
+	t.Run("FilterSites", func(t *testing.T) { filterSites(t, b) })
 	t.Run("Reconnect", func(t *testing.T) { reconnect(t, b) })
 }
 
@@ -169,7 +171,7 @@ func asItIs(t *testing.T, b *browser.Browser) {
 	p.Wait(t, waitTimeout, "one link of two is cut, and the other's group says why it is not well", `document.querySelectorAll('.link').length === 2 && document.querySelectorAll('.link.cut').length === 1 && document.querySelector('[data-path="hq/gd"]').getAttribute('aria-label').includes('a member is unreachable')`)
 	for _, at := range []struct{ hash, shown string }{
 		{"/group/hq/gd", says(true, "The root gd-b responds", "Attached to", "What to do: start the agent of gd-a, or fix the network to it", "just now", "0 revisions, 1 min 17 s") + " && " + says(false, "s ago")},
-		{"/group/hq/hn", says(true, "s ago", "none", "Last attached to", "What to do: start the agent of hn-a, or fix the network to it") + " && " + says(false, "just now", "responds")},
+		{"/group/hq/hn", says(true, "s ago", "unknown", "Last attached to", "What to do: start the agent of hn-a, or fix the network to it") + " && " + says(false, "just now", "responds")},
 		{"/site/gd-b", says(true, "just now", "0 revisions, 1 min 17 s")},
 		{"/site/hn-a", says(true, "s ago", "What to do: start the agent of hn-a, or fix the network to it") + " && " + says(false, "just now")},
 		{"/why/gd-a/shop/web:1", says(true, "just requested")},

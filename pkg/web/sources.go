@@ -45,8 +45,8 @@ func sourceOf(name string, fabric Fabric) source {
 				if len(r.GetRegional()) > 0 {
 					p.put(regionalKey, regionalPart(r.GetRegional()))
 				}
-				for _, x := range view.RolloutsOf(r).Rollouts {
-					p.put(x.ID, x)
+				for i, x := range view.RolloutsOf(r).Rollouts {
+					p.put(x.ID, listedRollout{x, progressOf(r.GetRollouts()[i])})
 				}
 				return p.into(f)
 			})

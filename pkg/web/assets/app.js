@@ -9,6 +9,7 @@ import { said } from "./sentences.js";
 import { language, speak, t } from "./words.js";
 import { groupPage, sitePage, treePage } from "./pages-tree.js";
 import { refPage } from "./pages-ref.js";
+import { sitesPage } from "./pages-sites.js";
 import { whyPage } from "./pages-why.js";
 import { rolloutPage, rolloutsPage } from "./pages-rollouts.js";
 import { conflictsPage, eventsPage, imagesPage } from "./pages-lists.js";
@@ -36,7 +37,8 @@ const live = new Live(() => page && later());
 const go = (to) => { location.hash = "#" + encodeURI(to); };
 
 const routes = [
-  [/^\/?$/, () => treePage(live, go), "tree"], [/^\/group\/(.+)$/, (p) => groupPage(live, p, go), "tree"], [/^\/site\/(.+)$/, (n) => sitePage(live, n), "tree"],
+  [/^\/?$/, () => treePage(live, go), "tree"], [/^\/group\/(.+)$/, (p) => groupPage(live, p, go), "tree"],
+  [/^\/sites$/, () => sitesPage(live), "sites"], [/^\/site\/(.+)$/, (n) => sitePage(live, n), "sites"],
   [/^\/images$/, () => imagesPage(live), "images"], [/^\/ref\/(.+)$/, (r) => refPage(live, r, go), "images"],
   [/^\/why\/([^/]+)\/(.+)$/, (site, ref) => whyPage(live, site, ref), "images"],
   [/^\/rollouts$/, () => rolloutsPage(live), "rollouts"], [/^\/rollout\/(.+)$/, (id) => rolloutPage(live, id), "rollouts"],
@@ -55,7 +57,7 @@ const missing = () => ({ feeds: ["tree"], title: () => t("title"), el: h("div", 
 
 function route() {
   if (withKey && location.hash.startsWith("#login=")) return location.reload(); // a new address was pasted into this tab
-  let path = location.hash.slice(1);
+  let path = location.hash.slice(1).split("?")[0];
   try { path = decodeURI(path); } catch { /* as it is */ }
   const first = page === undefined;
   page?.close?.();
@@ -101,7 +103,7 @@ function bar() {
   const status = !live.heard ? t("connecting") : live.connected() ? t(on ? "live" : "notlive") : t("stale", span(live.age()));
   swap(top,
     h("a", { class: "brand", href: "#/", "data-key": "brand" }, "fanout"),
-    h("nav", { "aria-label": t("nav") }, tab("tree", "/"), tab("images", "/images"), tab("rollouts", "/rollouts"), tab("links", "/links"), tab("conflicts", "/conflicts"), tab("history", "/history"), tab("events", "/events")),
+    h("nav", { "aria-label": t("nav") }, tab("tree", "/"), tab("sites", "/sites"), tab("images", "/images"), tab("rollouts", "/rollouts"), tab("links", "/links"), tab("conflicts", "/conflicts"), tab("history", "/history"), tab("events", "/events")),
     h("div", { class: "corner" },
       h("span", { class: "status" }, user ? h("span", { class: "served" }, user) : null, me.site && live.connected() ? h("span", { class: "served" }, t("served", me.site)) : null, h("span", { class: "state " + (on ? "good" : "bad"), title: on ? t("live.label") : "" }, glyph(on ? "synced" : "degraded", 14), h("span", {}, status))),
       login && !withKey ? h("button", { type: "button", "data-do": "logout", "data-key": "logout", "aria-label": t("logout.label", user) }, t("logout")) : null,

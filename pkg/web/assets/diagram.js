@@ -68,7 +68,8 @@ export class Diagram {
   matcher() {
     const words = this.words, only = this.only;
     if (!words && !only) return undefined;
-    return (n) => (!words || fullName(n.path).toLowerCase().includes(words) || n.sites.some((x) => x.site.toLowerCase().includes(words))) &&
+    const textOf = (n) => [fullName(n.path), ...n.sites.map((x) => x.site), ...(n.keywords ?? [])].join(" ").toLowerCase();
+    return (n) => words.split(/\s+/).every((word) => textOf(n).includes(word)) &&
       (!only || n.sites.some((x) => x.state === only));
   }
 
@@ -174,7 +175,7 @@ export class Diagram {
     if (below) g.append(mark(n.worstBelow, n.w - toggle - 18, y - 8, 16));
     if (kids) {
       g.append(s("g", { class: "fold", "data-fold": n.path, transform: `translate(${n.w - 50} ${y - 12})` }, s("rect", { width: 44, height: 24, rx: 5 }),
-        s("path", { class: "chevron", d: n.open ? "M8 9.5l4 4l4-4" : "M10 8l4 4l-4 4" }), s("text", { x: 22, y: 16.5 }, String(n.count))));
+        s("path", { class: "chevron", d: n.open ? "M6 9.5l4 4l4-4" : "M8 8l4 4l-4 4" }), s("text", { x: 29, y: 16.5, "text-anchor": "middle" }, String(n.count))));
     }
     if (n.marks) {
       n.below.forEach((x, i) => g.append(mark(x.state, n.marks.x - n.x + (i % n.marks.perLine) * pitch, n.marks.y - n.y + Math.floor(i / n.marks.perLine) * pitch + 2, 14)));

@@ -12,7 +12,19 @@ export function groupsOf(parts) {
   return out.sort((a, b) => byPath(a.group, b.group));
 }
 
-export const sitesOf = (groups) => groups.flatMap((g) => g.members.map((m) => ({ ...m, group: g.group, root: g.root === m.site, carrier: g.carrier === m.site })));
+export const labelsOf = (g) => Object.entries(g.labels).map(([key, value]) => key + "=" + value);
+
+export const sitesOf = (groups) => groups.flatMap((g) => g.members.map((m) =>
+  ({ ...m, group: g.group, labels: labelsOf(g), root: g.root === m.site, carrier: g.carrier === m.site })));
+
+// keywordsOf returns what the search finds a group by, besides the names.
+export const keywordsOf = (g) => [...labelsOf(g), ...g.members.map((m) => m.version)];
+
+// bytesLeft says in a table how much a site still has to fetch.
+export function bytesLeft(m) {
+  if (m.stale) return stateName("unknown");
+  return m.bytesLeft > 0 ? bytes(m.bytesLeft) : "–";
+}
 
 // remaining is the time left at the current rate, in seconds; 0 means unknown.
 export const remaining = (m) => (m.bytesLeft > 0 && m.rate > 0 ? m.bytesLeft / m.rate : 0);
@@ -28,7 +40,8 @@ export function acceptedAt(members) {
 
 // noteOf summarizes a group in one line.
 function noteOf(g) {
-  const left = g.members.reduce((n, m) => n + m.bytesLeft, 0), rate = g.members.reduce((n, m) => n + m.rate, 0);
+  const reporting = g.members.filter((m) => !m.stale);
+  const left = reporting.reduce((n, m) => n + m.bytesLeft, 0), rate = reporting.reduce((n, m) => n + m.rate, 0);
   const parts = [g.state === "unreachable" && g.answers ? t("group.memberaway") : stateName(g.state)];
   if (acceptedAt(g.members)) parts.push(acceptedAt(g.members));
   if (g.freeze) parts.push(t("frozen"));
@@ -51,7 +64,7 @@ export const cut = (g) => away(g) || (g.tier > 0 && !g.parent);
 export function cards(groups) {
   const list = groups.map((g) => ({
     path: g.group, state: g.state, note: noteOf(g), flows: g.members.some((m) => m.rate > 0 && m.bytesLeft > 0), cut: cut(g),
-    sites: g.members.map((m) => ({ site: m.site, state: m.state, root: m.site === g.root })),
+    sites: g.members.map((m) => ({ site: m.site, state: m.state, root: m.site === g.root })), keywords: keywordsOf(g),
   }));
   return withAbove(list);
 }

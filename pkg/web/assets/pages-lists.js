@@ -2,26 +2,30 @@
 
 import { h, stateWord, swap, glyph } from "./dom.js";
 import { action, hint } from "./actions.js";
+import { readQuery } from "./address.js";
 import { ask } from "./live.js";
 import { groupsOf } from "./fabric.js";
-import { bytes, count, short, stamp, timeOfDay } from "./format.js";
+import { short, stamp, timeOfDay } from "./format.js";
 import { reasonName } from "./reasons.js";
+import { repositoryList } from "./repositories.js";
 import { original, said, textOf } from "./sentences.js";
 import { t } from "./words.js";
-import { command, image, link, loading, refLink, section, table, versionWord } from "./parts.js";
+import { command, link, loading, refLink, section, table, versionWord } from "./parts.js";
 
 const mostImages = 500;
 
 export function imagesPage(live) {
   const search = h("input", { type: "search", id: "image-search", autocomplete: "off", spellcheck: "false" }), all = h("input", { type: "checkbox", id: "image-all" }), allWord = h("label", { for: "image-all" });
   const head = h("div"), out = h("div");
+  const repository = readQuery().get("repository") ?? "", opened = new Map();
   let doc, wrong, asked = "", timer, closed = false, running = false;
   const fetchNow = async () => {
     if (running) return;
     running = true;
     const want = key();
     try {
-      doc = await ask(`images?sort=newest&limit=${mostImages}&contains=${encodeURIComponent(search.value.trim())}${all.checked ? "&all=true" : ""}`);
+      const query = { sort: "newest", limit: mostImages, repository, contains: search.value.trim(), all: all.checked };
+      doc = await ask("images?" + new URLSearchParams(query));
       wrong = undefined;
     } catch (e) { wrong = e.message; }
     running = false;
@@ -39,17 +43,15 @@ export function imagesPage(live) {
     key: (e) => { if (e.key === "/") { search.focus(); return true; } return false; },
     update() {
       if (live.get("tree") && asked !== key()) fetchNow();
-      swap(head, h("div", { class: "headline" }, h("h1", {}, t("images.title"))));
+      swap(head, h("div", { class: "headline" }, h("h1", {}, repository || t("images.title")),
+        repository ? link("/images", t("images.repositories")) : null));
       search.setAttribute("placeholder", t("images.search"));
       search.setAttribute("aria-label", t("images.search"));
       allWord.textContent = t("images.all");
       if (wrong) return swap(out, h("p", { class: "callout" }, said(wrong)));
       if (!doc) return swap(out, loading());
-      if (doc.images.length === 0) return swap(out, h("p", { class: "calm-note" }, search.value ? t("images.none") : t("images.empty")));
-      swap(out, table([t("ref"), t("ref.digest"), t("images.sites"), t("images.size"), t("images.revision"), t("images.published"), t("images.by")], doc.images.map((x) => [
-        [refLink(x.ref), x.deleted ? h("span", { class: "tag" }, t("images.deleted")) : null, x.referrers > 0 ? h("span", { class: "quiet" }, " ", t("images.referrers", x.referrers)) : null],
-        [x.digest || !x.held ? image(x.digest, x.version) : t("ref.nothing"), x.held ? [" → ", image(x.held, x.heldVersion)] : null], x.sites > 0 ? t("images.of", count(x.delivered), count(x.sites)) : "–", x.size > 0 ? bytes(x.size) : "–", count(x.revision), timeOfDay(x.publishedAt), [x.publishedBy, x.origin ? h("span", { class: "quiet" }, " ", t("images.at", x.origin)) : null]])),
-      doc.more ? h("p", { class: "quiet" }, t("images.more", mostImages)) : null);
+      if (doc.images.length === 0) return swap(out, h("p", { class: "calm-note" }, search.value || repository ? t("images.none") : t("images.empty")));
+      swap(out, doc.more ? h("p", { class: "quiet" }, t("images.more", mostImages)) : null, repositoryList(doc, opened, page.update));
     },
   };
   return page;

@@ -2,7 +2,7 @@
 
 import { h, s, stateWord, swap, glyph } from "./dom.js";
 import { Diagram } from "./diagram.js";
-import { counts, cut, groupsOf, sitesOf, withAbove } from "./fabric.js";
+import { counts, cut, groupsOf, keywordsOf, sitesOf, withAbove } from "./fabric.js";
 import { severity, worst } from "./states.js";
 import { bytes, count, span, timeOfDay } from "./format.js";
 import { reasonOf, said } from "./sentences.js";
@@ -82,7 +82,7 @@ function steps(groups, sites) {
     const here = by.get(g.group) || [], left = here.reduce((n, x) => n + x.bytesLeft, 0), state = worst(here.map((x) => x.state));
     const rate = g.members.reduce((n, m) => n + m.rate, 0), flows = here.some((x) => x.state === "delivering");
     return {
-      path: g.group, state: here.length > 0 ? state : "unsubscribed", flows, cut: cut(g),
+      path: g.group, state: here.length > 0 ? state : "unsubscribed", flows, cut: cut(g), keywords: keywordsOf(g),
       note: [stateName(here.length > 0 ? state : "unsubscribed"), left > 0 ? t("left", bytes(left)) : "", flows && rate > 0 ? t("rate", bytes(rate)) : ""].filter(Boolean).join(" · "),
       sites: here.map((x) => ({ site: x.site, state: x.state, root: x.site === g.root })),
     };

@@ -1,5 +1,4 @@
-// The list of rollouts, and the page of one rollout: its waves on a common time axis, with soak time
-// countdowns.
+// The list of rollouts, and the page of one rollout: its waves with their progress and soak time countdowns.
 
 import { h, s, stateWord, swap, glyph } from "./dom.js";
 import { kindOf, severity } from "./states.js";
@@ -7,13 +6,15 @@ import { hint } from "./actions.js";
 import { finder } from "./finder.js";
 import { clock, fullName, moment, nameOf, short, span, stamp, timeOfDay } from "./format.js";
 import { groupsOf } from "./fabric.js";
-import { regionalCard, regionalOf } from "./regional.js";
+import { isUnfinished, regionalCard, regionalOf } from "./regional.js";
 import { groupNotes } from "./running.js";
 import { said, textOf } from "./sentences.js";
+import { inBarOrder, phasesOf, waveBar, waveWords } from "./wave-bar.js";
 import { t, stateName } from "./words.js";
 import { over, retry, rolloutName, rolloutsOf, skip, sourceTag, steer, verbOf } from "./steering.js";
-import { command, facts, groupLink, image, loading, refLink, section, siteLink, table, withCommands } from "./parts.js";
+import { command, facts, groupLink, image, link, loading, refLink, section, siteLink, table, withCommands } from "./parts.js";
 
+const mostOnFrontPage = 3;
 const manyGroups = 18; // with this many groups, a wave shows marks, and names only groups that are not done
 
 // urgency is highest for rollouts that wait for a person, and lowest for those that have ended.
@@ -38,9 +39,26 @@ export function rolloutsPage(live) {
   return { feeds: ["tree", "rollouts"], title: () => t("rollouts.title"), el: h("div", { class: "page" }, head, tools.el, out), key: tools.key, update };
 }
 
+// runningRollouts returns the section of the front page, or null. An agent below headquarters does not know whether a
+// rollout has ended, so it shows those that are unfinished in its region.
+export function runningRollouts(live) {
+  const running = rolloutsOf(live).filter((r) => !over.has(r.phase)).sort((a, b) => urgency(b) - urgency(a));
+  const cards = [...running.map(rolloutCard), ...regionalOf(live).filter(isUnfinished).map(regionalCard)];
+  if (cards.length === 0) return null;
+  const error = live.error("rollouts"), more = cards.length - mostOnFrontPage;
+  return section(t(running.length > 0 ? "rollouts.running" : "regional.unfinished"),
+    error ? h("p", { class: "callout" }, t("outdated", said(error.message))) : null,
+    h("ul", { class: "cards" }, cards.slice(0, mostOnFrontPage)),
+    more > 0 ? h("p", {}, link("/rollouts", t("rollouts.more", more))) : null);
+}
+
+const waveLine = (r) => h("ol", { class: "waveline" }, r.progress.map((w, i) =>
+  h("li", { "aria-current": i + 1 === r.waveNumber && !over.has(r.phase) ? "step" : undefined },
+    h("span", {}, w.name), waveBar(w.name, w.phases), h("div", { class: "quiet" }, waveWords(w.phases)))));
+
 export const rolloutCard = (r) => h("li", { class: "item" },
   h("div", { class: "item-head" }, h("span", {}, h("a", { href: "#/rollout/" + encodeURI(r.id), class: "item-name" }, rolloutName(r)), " ", h("code", { class: "quiet" }, r.id)), stateWord(r.phase, stateName(r.phase))),
-  h("div", { class: "waveline", "aria-hidden": "true" }, Array.from({ length: r.waveCount }, (_, i) => h("span", { class: "dot " + (i + 1 < r.waveNumber ? "past" : i + 1 === r.waveNumber && !over.has(r.phase) ? "now " + kindOf(r.phase) : i + 1 === r.waveNumber ? kindOf(r.phase) : "next") }))),
+  waveLine(r),
   h("p", { class: "quiet" }, [r.waveNumber > r.waveCount ? t("rollouts.over", r.waveCount) : t("rollouts.wave", r.waveNumber, r.waveCount) + (r.wave ? " (" + r.wave + ")" : ""), t("rollouts.plan", r.plan || "–"), t("rollouts.by", r.actor), timeOfDay(r.started), r.refs.length === 1 && short(r.refs[0].digest)].filter(Boolean).join(" · ")),
   r.reason ? h("p", {}, textOf(r, "reason")) : null);
 
@@ -57,7 +75,7 @@ export function rolloutPage(live, id) {
       const pick = (prefix) => [...parts].filter(([k]) => k.startsWith(prefix)).sort(([a], [b]) => (a < b ? -1 : 1)).map(([, v]) => v);
       const waves = pick("w/").map((w, i) => ({ ...w, heardAt: w.heardAt, groups: pick(`g/${String(i).padStart(3, "0")}/`) }));
       swap(head, header(r), steering(r));
-      swap(rest, section(t("rollout.waves"), timeline(r, waves, live)),
+      swap(rest, section(t("rollout.waves"), h("ol", { class: "waves" }, waves.map((w, i) => wave(r, w, i + 1, live)))),
         section(t("rollout.receipt"), receipt(r, pick("s/"))), section(t("rollout.history"), h("ol", { class: "steps" }, pick("t/").reverse().map((x) => h("li", {}, h("time", {}, timeOfDay(x.at)), h("span", {}, textOf(x, "text")), h("span", { class: "quiet" }, x.actor))))));
     },
   };
@@ -78,20 +96,15 @@ function steering(r) {
     h("p", { class: "buttons" }, buttons, verb && !steer(verb, r) ? command(`fanoutctl rollout ${verb} ${r.id}`) : null), r.settled ? null : hint());
 }
 
-function timeline(r, waves, live) {
-  const start = moment(r.started)?.getTime() ?? live.now(), end = Math.max(start + 1000, moment(r.ended)?.getTime() ?? live.now());
-  return [h("div", { class: "axis", "aria-hidden": "true" }, h("span", {}, timeOfDay(r.started)), h("span", {}, r.ended ? timeOfDay(r.ended) : t("rollout.now"))),
-    h("ol", { class: "waves" }, waves.map((w, i) => wave(r, w, i + 1, start, end, live)))];
-}
-
-function wave(r, w, number, start, end, live) {
+function wave(r, w, number, live) {
   const current = number === r.waveNumber && !over.has(r.phase);
-  const [done, back] = ["succeeded", "rolled-back"].map((phase) => w.groups.filter((g) => g.phase === phase).length);
+  const phases = phasesOf(w.groups);
   return h("li", { class: "wave " + kindOf(w.phase) + (current ? " current" : "") },
-    h("div", { class: "wave-head" }, glyph(w.phase, 20), h("h3", {}, w.name), h("span", { class: "state " + kindOf(w.phase) }, stateName(w.phase)), h("span", { class: "quiet" }, back > 0 ? t("rollout.groups.back", back, w.groups.length) : t("rollout.groups", done, w.groups.length)), soak(r, w, live)),
-    bar(w, start, end, live), w.reason ? h("p", { class: "reason" }, textOf(w, "reason")) : null, groups(r, w, r.id + " " + number, (g) => [retry(r, number, g), skip(r, number, g)]),
+    h("div", { class: "wave-head" }, glyph(w.phase, 20), h("h3", {}, w.name), h("span", { class: "state " + kindOf(w.phase) }, stateName(w.phase)), h("span", { class: "quiet" }, waveWords(phases)), soak(r, w, live)),
+    waveBar(w.name, phases), w.reason ? h("p", { class: "reason" }, textOf(w, "reason")) : null, groups(r, w, r.id + " " + number, (g) => [retry(r, number, g), skip(r, number, g)]),
     h("ul", { class: "notes" }, w.gates.map((g) => h("li", {}, stateWord(g.result, t("rollout.gate", t("rollout.gate." + g.kind), t("rollout.gate." + g.when), stateName(g.result))), g.url ? [" ", h("code", {}, g.url)] : null, metric(g.metric, g.detail), g.by ? " · " + t("rollouts.by", g.by) : null, g.skipped ? " · " + t("rollout.skipped", said(g.skipped)) : null, g.detail ? h("span", { class: "quiet" }, " ", said(g.detail)) : null)),
       w.window ? h("li", {}, h("code", {}, w.window.join(", ")), ` (${w.windowZone}) `, w.windowNext ? (moment(w.windowNext).getTime() <= live.now() ? t("rollout.window.open") : t("rollout.window.next", stamp(w.windowNext))) : t("rollout.window.never")) : null,
+      w.opened ? h("li", { class: "quiet" }, waveTimes(w)) : null,
       w.awaitHealthy ? h("li", { class: "quiet" }, t("running.awaited")) : null,
       h("li", { class: "quiet" }, t("rollout.limits", w.maxConcurrent, w.maxFailures, t("then." + w.onFailure), t(w.needsCanary ? "offline.canary" : "offline." + w.onOffline)), w.deadlineSeconds > 0 ? " · " + t("rollout.deadline", span(w.deadlineSeconds)) : null)));
 }
@@ -104,13 +117,10 @@ function metric(m, detail) {
   return [one("rollout.gate.success", m.successCondition), one("rollout.gate.failure", m.failureCondition), detail ? " · " + earlier.map((a) => a.value + " →").join(" ") : null];
 }
 
-// bar shows when a wave was active, relative to the whole rollout.
-function bar(w, start, end, live) {
-  if (!w.opened) return null;
-  const from = moment(w.opened).getTime(), to = w.closed ? moment(w.closed).getTime() : Math.min(end, live.now());
-  const pc = (x) => (100 * Math.min(1, Math.max(0, (x - start) / (end - start)))).toFixed(2);
-  return h("div", { class: "bar", title: t("rollout.opened", stamp(w.opened)) }, s("svg", { width: "100%", height: 8, "aria-hidden": "true" }, s("rect", { class: "rail", width: "100%", height: 8, rx: 4 }),
-    s("rect", { class: "fill " + kindOf(w.phase), x: pc(from) + "%", width: Math.max(1, pc(to) - pc(from)).toFixed(2) + "%", height: 8, rx: 4 })));
+// waveTimes says when a wave opened, and how long it took.
+function waveTimes(w) {
+  const opened = t("rollout.opened", timeOfDay(w.opened));
+  return w.closed ? opened + " · " + t("rollout.took", span((moment(w.closed) - moment(w.opened)) / 1000)) : opened;
 }
 
 // soak is a clock that runs down. The agent writes the time down now and then; between that it is counted on from when it was heard.
@@ -145,7 +155,7 @@ function groups(r, w, key, button) {
   const unhealthy = inPhase("succeeded", "rolled-back").filter((g) => g.running && (r.undone || g.running.state !== "healthy"));
   const named = [...inPhase("failed", "offline", "skipped"), ...unhealthy, ...inPhase("running", "staging", "rolling-back")].slice(0, manyGroups);
   const others = sorted.filter((g) => !named.includes(g) && (g.running || button(g).some(Boolean)));
-  return [h("div", { class: "cells" }, sorted.map((g) => h("a", { class: "cell", href: "#/group/" + encodeURI(g.group), "aria-label": t("ref.cell", fullName(g.group), stateName(g.phase)), title: nameOf(g.group) + " · " + stateName(g.phase), "data-key": "g " + g.group }, glyph(g.phase, 18)))),
+  return [h("div", { class: "cells" }, inBarOrder(sorted).map((g) => h("a", { class: "cell", href: "#/group/" + encodeURI(g.group), "aria-label": t("ref.cell", fullName(g.group), stateName(g.phase)), title: nameOf(g.group) + " · " + stateName(g.phase), "data-key": "g " + g.group }, glyph(g.phase, 18)))),
     h("ul", { class: "groupchips" }, named.map(chip)), others.length > 0 ? folded(key, others.map(chip)) : null];
 }
 

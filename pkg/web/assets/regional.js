@@ -17,6 +17,15 @@ export function regionalOf(live, ref) {
   return all.filter((r) => !ref || r.refs.some((x) => x.ref === ref));
 }
 
+/**
+ * isUnfinished reports whether a release has come to the region, but is not live in all its groups.
+ * @param {Regional} r
+ */
+export function isUnfinished(r) {
+  const states = Object.values(r.groups);
+  return states.includes("waiting") || (states.includes("delivered") && states.includes("held"));
+}
+
 /** @param {Regional} r */
 export function regionalCard(r) {
   const groups = Object.entries(r.groups);
