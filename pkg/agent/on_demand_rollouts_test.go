@@ -6,6 +6,7 @@ import (
 
 	"github.com/fanout-io/fanout/internal/names/cause"
 	"github.com/fanout-io/fanout/pkg/view"
+	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
 
 // startReleaseOnDemand returns a tree whose city gets prod/web:live only on demand. prod/web:1 is live, and 2 is staged.
@@ -59,4 +60,25 @@ func TestOnDemand_WaveAwaitsHealth(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A city keeps one image of a release, and need not deploy the other.
+func TestOnDemand_PartOfARelease(t *testing.T) { inWorld(t, testOnDemandPartOfARelease) }
+
+func testOnDemandPartOfARelease(t *testing.T) {
+	d := startDemandTree(t)
+	d.hq.applyGroups(false, "{groups: [hq/gd/sz], subscribe: {tags: {include: [live]}}, onDemand: true}")
+	d.hq.setStagedPolicy()
+	web, oldAPI := d.hq.push(liveRef, image(101, 1)), d.hq.push("prod/api:1", image(102, 1))
+	d.hq.push("prod/api:2", image(103, 1))
+	api := &adminv1.ReportedImage{Name: "registry.example.com/prod/api:1", Digest: oldAPI, State: "healthy"}
+	d.sz.playCluster("east", web).runs(web, "healthy", api)
+	time.Sleep(time.Minute)
+
+	const plan = `{apiVersion: fanout/v1, kind: Plan, metadata: {name: plan}, spec: {waves: [
+  {name: canary, groups: [hq/gd/sz], await: healthy, soak: 20s}, {name: rest, groups: [hq, hq/gd]}]}}`
+	got, err := d.hq.admin.StartRollout(t.Context(), &adminv1.StartRolloutRequest{
+		Refs: []string{liveRef, "prod/api:2"}, Plan: []byte(plan), PlanName: "plan.yaml"})
+	must(t, err)
+	startedRollout{d.hq, got.GetRollout().GetId()}.waitEnded("succeeded")
 }

@@ -16,12 +16,13 @@ import (
 
 // healthCounts reports whether a rollout judges a group's clusters. A group that leaves out all its tags need not deploy the
 // release, so it counts only once a cluster has reported that.
-func (o *observer) healthCounts(r *catalogv1.Rollout, g *catalogv1.RolloutGroup, state *catalogv1.Running) bool {
-	isWanted := func(it *catalogv1.RolloutItem) bool {
-		return o.fabric.Wants(g.GetGroup(), catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()})
-	}
+func healthCounts(g *catalogv1.RolloutGroup, changed []subject, state *catalogv1.Running) bool {
 	isDeployed := slices.Contains([]string{running.Starting, running.Healthy, running.Failing}, state.GetState())
-	return isDeployed || g.GetRunning() != nil || slices.ContainsFunc(r.GetItems(), isWanted)
+	return isDeployed || g.GetRunning() != nil || mustDeployAny(changed)
+}
+
+func mustDeployAny(subjects []subject) bool {
+	return slices.ContainsFunc(subjects, func(s subject) bool { return !s.onDemand })
 }
 
 // canPull reports whether the clusters of a group can get a ref from their sites.

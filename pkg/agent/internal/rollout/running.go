@@ -62,7 +62,7 @@ func (c *Controller) addRunning(o *observer, r *catalogv1.Rollout, g *catalogv1.
 		return
 	}
 	state, silent, err := c.askRunning(o, r, g, changed)
-	if !o.healthCounts(r, g, state) {
+	if !healthCounts(g, changed, state) {
 		return
 	}
 	if !awaited {

@@ -14,7 +14,10 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 	rolledBack := r.GetUndone() != nil
 	subjectOf := func(it *catalogv1.RolloutItem) subject {
 		ref := catalog.Ref{Repository: it.GetRepository(), Tag: it.GetTag()}
-		return subject{ref, it.GetTarget().GetDigest(), it.GetSourceTag(), rolledBack}
+		return subject{
+			ref: ref, digest: it.GetTarget().GetDigest(), sourceTag: it.GetSourceTag(), rolledBack: rolledBack,
+			onDemand: !o.fabric.Wants(g.GetGroup(), ref),
+		}
 	}
 	for i, it := range r.GetItems() {
 		s := subjectOf(it)
@@ -30,8 +33,9 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 			changed = append(changed, s)
 		}
 	}
-	if len(changed) == 0 && !rolledBack {
-		changed, others = others, nil
+	hadRelease := len(changed) == 0 || !mustDeployAny(changed) && mustDeployAny(others)
+	if hadRelease && !rolledBack {
+		changed, others = append(changed, others...), nil
 	}
 	for _, it := range r.GetUnchanged() {
 		s := subjectOf(it)

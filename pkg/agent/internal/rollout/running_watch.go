@@ -39,6 +39,7 @@ type subject struct {
 	digest     string
 	sourceTag  string
 	rolledBack bool
+	onDemand   bool // the group leaves the ref out, so it need not deploy it
 }
 
 // question is what all rollouts want to know of a group.
@@ -101,6 +102,9 @@ func (w *runningWatch) get(group string, q question) (sum *catalogv1.Running, si
 		state, answered := answer.running[s]
 		if !answered {
 			return nil, nil, errNotAnswered
+		}
+		if s.onDemand && state.GetState() == running.NotDeployed {
+			continue
 		}
 		sum = running.Worst(sum, state)
 	}
