@@ -199,11 +199,11 @@ func TestAnsibleOverSSH_Long(t *testing.T) {
 	// A bad package gets to three reachable sites of different groups, and a second run gives it to no other.
 	f.offer(2, false)
 	hn.run("ip link set eth0 down")
-	f.requireUnfinished("-e wait_retries=1", "Failed: gd-a, hq-a, sz-a", "Unreachable: hn-a", "stopped: fs-a, gd-b, hq-b")
-	f.requireUnfinished("-e wait_retries=1 --limit gd-a,fs-a", "Failed: gd-a", "stopped: fs-a")
+	f.requireUnfinished("-e wait_retries=1", "Failed: fs-a, gd-a, sz-a", "Unreachable: hn-a", "stopped: gd-b, hq-a, hq-b")
+	f.requireUnfinished("-e wait_retries=1 --limit gd-a,hq-a", "Failed: gd-a", "stopped: hq-a")
 	// A member outside of --limit holds its group, and a first batch without a success ends the run.
-	f.requireUnfinished(`--limit gd-b,fs-a -e "{wait_retries: 1, fanout_batch_sizes: [1]}"`, "not ready: gd-b", "stopped: fs-a")
-	f.requireInstalls("hn-a:1 hq-a:12 hq-b:1 gd-a:12 gd-b:1 sz-a:12 fs-a:1")
+	f.requireUnfinished(`--limit gd-b,hq-a -e "{wait_retries: 1, fanout_batch_sizes: [1]}"`, "not ready: gd-b", "stopped: hq-a")
+	f.requireInstalls("hn-a:1 hq-a:1 hq-b:1 gd-a:12 gd-b:1 sz-a:12 fs-a:12")
 
 	// Two links die silently under open connections: one while Ansible waits for sudo, and one during the install.
 	f.offer(3, true)
@@ -211,7 +211,7 @@ func TestAnsibleOverSSH_Long(t *testing.T) {
 	hn.appendFile("home/admin/.ssh/rc", "rm -f .ssh/rc; sudo ip link set eth0 down\n")
 	gd.run("touch cut-link")
 	f.requireUnfinished("", "Upgraded: 4 of 7 sites", "Failed: none", "Unreachable: gd-a, hn-a", "not ready: gd-b")
-	f.requireInstalls("hn-a:1 hq-a:123 hq-b:13 gd-a:123 gd-b:1 sz-a:123 fs-a:13")
+	f.requireInstalls("hn-a:1 hq-a:13 hq-b:13 gd-a:123 gd-b:1 sz-a:123 fs-a:123")
 
 	// The links return. The next run finishes the rest, and installs nothing twice.
 	hn.run("ip link set eth0 up")
@@ -219,5 +219,5 @@ func TestAnsibleOverSSH_Long(t *testing.T) {
 	if err := f.upgrade("", "Upgraded: 7 of 7 sites"); err != nil {
 		t.Fatal(err)
 	}
-	f.requireInstalls("hn-a:13 hq-a:123 hq-b:13 gd-a:123 gd-b:13 sz-a:123 fs-a:13")
+	f.requireInstalls("hn-a:13 hq-a:13 hq-b:13 gd-a:123 gd-b:13 sz-a:123 fs-a:123")
 }
