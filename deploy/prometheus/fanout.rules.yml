@@ -190,7 +190,7 @@ groups:
     labels: {severity: info}
     annotations:
       summary: Notifications were dropped, because their receiver did not take them.
-      description: Check notify in the configuration of headquarters' agents, and the log of {{ $labels.instance }}. fanoutctl rollout show has the steps that were not sent.
+      description: Check notify in the configuration of {{ $labels.instance }}, and its log. fanoutctl rollout show has the steps that were not sent.
       runbook: docs/alerts.md#fanoutnotificationsdropped
   - alert: FanoutWebhooksRefused
     expr: sum by (instance) (increase(fanout_webhooks_refused_total[30m])) > 0

@@ -35,6 +35,7 @@ const (
 	// maxNotices bounds the events that wait for one address. If there are more, the oldest are dropped.
 	maxNotices = 1000
 	// StepAge is for how long the step of a rollout is retried, and how far back a new leader begins.
+	// A problem for a web service is retried as long.
 	StepAge = time.Hour
 	// problemAge is for how long a problem is retried for a chat. The outage that it reports may also keep it from being sent.
 	problemAge = 24 * time.Hour
@@ -42,7 +43,7 @@ const (
 	maxRedirects = 5
 	// noticeTimeout bounds one attempt.
 	noticeTimeout = 10 * time.Second
-	// maxAnswer bounds what is read of an answer, in bytes, so that the connection can be used again.
+	// maxAnswer bounds what is read of an answer, in bytes.
 	maxAnswer = 4 << 10
 	// noticeBackoffMax bounds the wait between two attempts.
 	noticeBackoffMax = time.Minute
@@ -327,7 +328,7 @@ func (n *notifier) send(ctx context.Context, next notice) error {
 	}
 	req.Header.Set("Content-Type", contentType)
 	req.Header.Set("User-Agent", "fanoutd")
-	if chats[n.to.Format].body == nil {
+	if !n.isChat() {
 		req.Header.Set(signatureHeader, signature(secret, body))
 	}
 	resp, err := n.Client.Do(req)

@@ -62,7 +62,8 @@ func (n *notifier) wants(p Problem) bool {
 func (t *Targets) AddProblems(news []Problem) {
 	for _, n := range t.notifiers {
 		var notices []notice
-		if wanted := n.selectFrom(news); n.isChat() {
+		wanted := n.selectFrom(news)
+		if n.isChat() {
 			for _, alike := range byCause(wanted) {
 				notices = append(notices, notice{event: alike[0].event(), message: messageOf(alike), problem: true})
 			}

@@ -29,7 +29,7 @@ func (o *Overview) HeldTags() *HeldTags { return &HeldTags{overview: o} }
 // Explainer returns a function that adds what this agent knows to a site's reason for holding a record. The function
 // returns other problems unchanged.
 func (x *HeldTags) Explainer(raw *catalogv1.Record) func(*treev1.Trouble) *treev1.Trouble {
-	back := sync.OnceValue(func() *catalogv1.Rollout { return x.overview.newestBack(raw) })
+	back := sync.OnceValue(func() *catalogv1.Rollout { return x.overview.Node.Catalog().RolledBack(newestRelease(raw)) })
 	return func(t *treev1.Trouble) *treev1.Trouble {
 		if len(raw.GetReleases()) == 0 {
 			return t

@@ -50,15 +50,6 @@ func (o *Overview) Where(ref catalog.Ref, rec *catalogv1.Record) *adminv1.WhereR
 	return w
 }
 
-// newestBack returns, at headquarters, the rollout after which the newest release of a record should not ship again; nil if there
-// is none.
-func (o *Overview) newestBack(rec *catalogv1.Record) *catalogv1.Rollout {
-	if !o.Config.Headquarters() || len(rec.GetReleases()) == 0 {
-		return nil
-	}
-	return o.Node.Catalog().RolledBack(newestRelease(rec))
-}
-
 func newestRelease(rec *catalogv1.Record) string {
 	return rec.GetReleases()[len(rec.GetReleases())-1].GetTarget().GetDigest()
 }
