@@ -210,13 +210,14 @@ func TestAnsibleOverSSH_Long(t *testing.T) {
 	hn.run("ip link set eth0 up")
 	hn.appendFile("home/admin/.ssh/rc", "rm -f .ssh/rc; sudo ip link set eth0 down\n")
 	gd.run("touch cut-link")
-	f.requireUnfinished("", "Upgraded: 4 of 7 sites", "Failed: none", "Unreachable: gd-a, hn-a", "not ready: gd-b")
+	f.requireUnfinished("--forks 50", "Upgraded: 4 of 7 sites", "Failed: none", "Unreachable: gd-a, hn-a", "not ready: gd-b",
+		"Set MaxStartups 100 in its sshd_config, or use --forks 10.")
 	f.requireInstalls("hn-a:1 hq-a:13 hq-b:13 gd-a:123 gd-b:1 sz-a:123 fs-a:123")
 
 	// The links return. The next run finishes the rest, and installs nothing twice.
 	hn.run("ip link set eth0 up")
 	gd.run("ip link set eth0 up")
-	if err := f.upgrade("", "Upgraded: 7 of 7 sites"); err != nil {
+	if err := f.upgrade("", "Upgraded: 7 of 7 sites", "To go faster, add --forks 50."); err != nil {
 		t.Fatal(err)
 	}
 	f.requireInstalls("hn-a:13 hq-a:13 hq-b:13 gd-a:123 gd-b:13 sz-a:123 fs-a:123")

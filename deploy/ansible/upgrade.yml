@@ -18,6 +18,13 @@
         quiet: true
       run_once: true
 
+    # A playbook can't set the number of forks.
+    - name: Compare the batches with Ansible's forks
+      ansible.builtin.debug:
+        msg: Ansible works on only {{ ansible_forks }} sites at a time. To go faster, add --forks {{ batch_sizes | max }}.
+      when: ansible_forks < [batch_sizes | max, ansible_play_hosts_all | length] | min
+      run_once: true
+
     - ansible.builtin.import_tasks: tasks/groups.yml
     - ansible.builtin.import_tasks: tasks/keepalive.yml
 
@@ -60,4 +67,14 @@
       always:
         - name: Report the result
           ansible.builtin.debug: {var: report}
+          run_once: true
+
+        - name: Name a possible cause of unreachable sites
+          vars:
+            openssh_max_startups: 10
+          ansible.builtin.debug:
+            msg: >-
+              If the unreachable sites are up and share a jump host, it may have refused so many logins at once.
+              Set MaxStartups 100 in its sshd_config, or use --forks {{ openssh_max_startups }}.
+          when: unreachable_sites | length > 0 and ansible_forks > openssh_max_startups
           run_once: true
