@@ -37,7 +37,10 @@ const gcPercent = 50
 
 // A ballast makes the heap seem larger. A city's heap has only a few megabytes, so it would be collected many times a second
 // during a delivery. The ballast is never written, and takes no memory. It lets about half its size of garbage pile up.
-const ballastSize, ballastPiece = 32 << 20, 128 << 10
+const (
+	ballastSize  = 32 << 20
+	ballastPiece = 128 << 10
+)
 
 // newBallast allocates the ballast in pieces. If an allocation begins in memory that was used before, Go writes zeros to
 // all of it, so it takes memory after all.

@@ -138,7 +138,7 @@ func newNotifiers(e *env.Env, list []config.Notify, logger *slog.Logger, r prome
 	return out, nil
 }
 
-// newClient returns a client that follows no redirect from https to http. It keeps no connection, since one may die unnoticed
+// newClient returns a client that follows no redirect to another scheme. It keeps no connection, since one may die unnoticed
 // in the hours between two requests.
 func newClient(e *env.Env) *http.Client {
 	transport := e.Transport()
@@ -225,8 +225,9 @@ func (n *notifier) Run(ctx context.Context) {
 			}
 			continue
 		}
-		if x := next[0]; x.problem && n.isTooOld(x) { // another leader may have reported its end
-			n.drop(x.event.ID, errors.New("it is too old"))
+		oldest := next[0]
+		if oldest.problem && n.isTooOld(oldest) { // another leader may have reported its end
+			n.drop(oldest.event.ID, errors.New("it is too old"))
 			continue
 		}
 		err := n.sendOneOf(ctx, next)
@@ -243,11 +244,11 @@ func (n *notifier) Run(ctx context.Context) {
 		if errors.As(err, new(refusal)) {
 			refusals++
 		}
-		if id := next[0].event.ID; n.isTooOld(next[0]) {
-			n.drop(id, err)
+		if n.isTooOld(oldest) {
+			n.drop(oldest.event.ID, err)
 		} else {
 			n.Count.WithLabelValues("again").Inc()
-			n.Logger.Info("failed to send a notification", "address", loggable(n.to), "id", id, "error", err, "retry_in", pause)
+			n.Logger.Info("failed to send a notification", "address", loggable(n.to), "id", oldest.event.ID, "error", err, "retry_in", pause)
 		}
 		if !wait.Sleep(ctx, pause) {
 			return

@@ -10,7 +10,7 @@ import (
 
 // A program can ignore a notification that it gets twice, but a person can't. So a new root does not repeat the
 // last hour's messages in a chat. Instead, the agent that queued a message keeps trying to send it, even after
-// a restart or when it is no longer the root. It does the same with problems, whoever gets them.
+// a restart or when it is no longer the root. It does the same with problems, also for a program.
 
 // waiting is a notice as it is stored.
 type waiting struct {

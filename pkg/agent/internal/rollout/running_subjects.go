@@ -33,7 +33,8 @@ func (c *Controller) subjects(o *observer, r *catalogv1.Rollout, g *catalogv1.Ro
 			changed = append(changed, s)
 		}
 	}
-	hadRelease := len(changed) == 0 || !mustDeployAny(changed) && mustDeployAny(others)
+	onlyOptionalChanged := !mustDeployAny(changed) && mustDeployAny(others)
+	hadRelease := len(changed) == 0 || onlyOptionalChanged
 	if hadRelease && !rolledBack {
 		changed, others = append(changed, others...), nil
 	}

@@ -273,6 +273,16 @@ func (d *delivery) countPresent() error {
 	return nil
 }
 
+// isFirstDelivery reports whether the repository is not known to have had the target, and no delivery of it has made a plan.
+func (d *delivery) isFirstDelivery() (bool, error) {
+	digest := d.wanted.GetTarget().GetDigest()
+	if has, err := d.site.Store.MayHold(d.repo, digest); err != nil || has || d.again {
+		return false, err
+	}
+	begun, err := d.site.Store.Marked(d.repo, store.Begun, digest)
+	return !begun && err == nil, err
+}
+
 func (d *delivery) step(ctx context.Context, s reconcile.Step) error {
 	if s.Kind != reconcile.PutTag {
 		d.wrote.Store(true)

@@ -10,7 +10,6 @@ import (
 	"github.com/fanout-io/fanout/internal/registry"
 	"github.com/fanout-io/fanout/internal/wait"
 	"github.com/fanout-io/fanout/pkg/agent/internal/status/causes"
-	"github.com/fanout-io/fanout/pkg/store"
 )
 
 // The store knows the blobs that this agent has put. The registry may have others: from a disk, from another tool, or from
@@ -29,16 +28,6 @@ func (d *delivery) findBlobs(ctx context.Context, repo string) error {
 		}
 	}
 	return d.askForBlobs(ctx, repo, unknown)
-}
-
-// isFirstDelivery reports whether the repository is not known to have had the target, and no delivery of it has made a plan.
-func (d *delivery) isFirstDelivery() (bool, error) {
-	digest := d.wanted.GetTarget().GetDigest()
-	if has, err := d.site.Store.MayHold(d.repo, digest); err != nil || has || d.again {
-		return false, err
-	}
-	begun, err := d.site.Store.Marked(d.repo, store.Begun, digest)
-	return !begun && err == nil, err
 }
 
 // askForBlobs stores which of some blobs a repository has.
