@@ -214,6 +214,36 @@ func TestRollout_RollbackToHalfARelease(t *testing.T) {
 	}
 }
 
+// TestRollout_RollbackOfAPushedTag: people learn that headquarters keeps a bad image that was pushed to the tag itself.
+func TestRollout_RollbackOfAPushedTag(t *testing.T) {
+	earlier := "sha256:" + strings.Repeat("e", 64)
+	for _, tt := range []struct {
+		name, atHeadquarters, below string
+		wantWarning                 bool
+	}{
+		{"a pushed tag", digestA, earlier, true},
+		{"a new tag", digestA, "", false},
+		{"a promoted digest", earlier, earlier, false},
+	} {
+		rollout := release("rolling-back", "staged", "running") // the wave of headquarters has not begun
+		rollout.Groups[0].Before = []string{tt.atHeadquarters}
+		rollout.Groups[1].Before = []string{tt.below}
+		server := onSocket(t, &fake{
+			rollouts: func(_ *adminv1.RolloutsRequest, s rolloutsStream) error {
+				return s.Send(&adminv1.RolloutsResponse{Rollouts: []*catalogv1.Rollout{rollout}})
+			},
+			steer: func(*adminv1.SteerRolloutRequest) (*adminv1.SteerRolloutResponse, error) {
+				return &adminv1.SteerRolloutResponse{Rollout: rollout}, nil
+			},
+		})
+		r := runCtl(t, "--server", server, "rollout", "rollback", rollout.GetId(), "--yes")
+		warned := strings.Contains(r.err, "this image of prod/web:stable stays at hq,")
+		if r.code != exitOK || warned != tt.wantWarning {
+			t.Errorf("%s: %+v", tt.name, r)
+		}
+	}
+}
+
 // TestRollout_RollbackOfASharedImage: people read that an image stays which another product has, too.
 func TestRollout_RollbackOfASharedImage(t *testing.T) {
 	server := onSocket(t, &fake{rollouts: func(_ *adminv1.RolloutsRequest, s rolloutsStream) error {

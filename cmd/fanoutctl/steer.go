@@ -186,6 +186,21 @@ func (a *app) warnOfHalfWay(ctx context.Context, c *client.Client, id string) {
 	}
 }
 
+// warnOfKeptImages names the groups in which a rollback leaves the image, since they had it before the rollout.
+func (a *app) warnOfKeptImages(r *catalogv1.Rollout) {
+	keptBy := map[string][]string{}
+	for _, g := range r.GetGroups() {
+		for _, ref := range catalog.Kept(r, g) {
+			keptBy[ref] = append(keptBy[ref], g.GetGroup())
+		}
+	}
+	for _, ref := range slices.Sorted(maps.Keys(keptBy)) {
+		fmt.Fprintf(a.stderr, "Warning: this image of %s stays at %s, which had it before the rollout.\n"+
+			"To replace it there, promote the earlier image after the rollback: fanoutctl promote %[1]s@DIGEST\n",
+			screen.Clean(ref), screen.Clean(firstOf(keptBy[ref])))
+	}
+}
+
 // staying names the refs that do not go back with a rollout where another one has changed them since, or needs the same image.
 func staying(r view.Rollout) string {
 	refs := map[string][]string{}
@@ -260,6 +275,9 @@ func (a *app) steer(ctx context.Context, c *client.Client, req *adminv1.SteerRol
 	}
 	if req.GetPast() == catalog.PastFreezes && r.GetUnchanged() == "" && r.GetRollout().GetUndone().GetFrozen() == nil {
 		fmt.Fprintln(a.stderr, "Frozen groups keep their tags: headquarters is too old to take them back. Upgrade its agents.")
+	}
+	if req.GetVerb() == catalog.SteerRollback {
+		a.warnOfKeptImages(r.GetRollout())
 	}
 	if wait {
 		mode := awaitRollback

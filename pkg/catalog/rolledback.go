@@ -106,7 +106,8 @@ func gives(r *catalogv1.Rollout, digest string, kind func(*catalogv1.RolloutItem
 // Kept returns the refs with the image of a rollout that a group still has after a rollback, since it had them before,
 // while other groups went back to an older image. Headquarters does if somebody pushed the tag itself.
 func Kept(r *catalogv1.Rollout, g *catalogv1.RolloutGroup) (refs []string) {
-	if g.GetPhase() != GroupRolledBack {
+	isUndone := r.GetPhase() == RolloutRollingBack || r.GetPhase() == RolloutRolledBack // also before the group's wave
+	if !isUndone && g.GetPhase() != GroupRolledBack {
 		return nil
 	}
 	for i, it := range r.GetItems() {
