@@ -7,10 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
@@ -145,6 +148,7 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		doc.Written = append(doc.Written, f.Path)
 	}
 	if own == nil {
+		a.warnOfMissingAddress(cfg)
 		return a.print(doc)
 	}
 	doc.Start = "" // the pod does that
@@ -152,6 +156,26 @@ func (a *app) restoreFiles(ctx context.Context, name string, dirs []string, noSe
 		return err
 	}
 	return a.awaitPod(ctx)
+}
+
+// warnOfMissingAddress warns if a restored configuration listens on an IP address that this machine does not have.
+func (a *app) warnOfMissingAddress(cfg *config.Config) {
+	if cfg == nil {
+		return
+	}
+	address, err := netip.ParseAddrPort(cfg.Fabric.Listen)
+	if err != nil { // a name may still be moved to this machine
+		return
+	}
+	l, err := net.Listen("tcp", netip.AddrPortFrom(address.Addr(), 0).String())
+	if err == nil {
+		_ = l.Close() // nothing has used it
+	}
+	if errors.Is(err, syscall.EADDRNOTAVAIL) {
+		fmt.Fprintf(a.stderr, "Warning: this machine lacks the address %s, so the agent can't start, and the provinces can't find it.\n"+
+			"Give it that address. Or correct its configuration, and fabric.parents in each province: see docs/members.md#change-addresses\n",
+			address.Addr())
+	}
 }
 
 // nextRestoreCommand returns the command that follows the start of the agent. Without a valid configuration, the data

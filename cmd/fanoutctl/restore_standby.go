@@ -307,5 +307,8 @@ func (s *standbySite) changesForPipelines() []string {
 	if cfg.Registry.Type == registry.TypeHarbor {
 		lines = append(lines, "To give that Harbor its webhooks, run: fanoutctl harbor setup --write --url "+cfg.Registry.URL)
 	}
-	return append(lines, "The images return from the provinces. Now make a backup, and add a new standby.")
+	return append(lines,
+		"Keep the old registry's name in your manifests, since the nodes pull only that name from their sites.",
+		"To set up another node, give that name to fanoutctl mirror with --name.",
+		"The images return from the provinces. Now make a backup, and add a new standby.")
 }

@@ -138,6 +138,34 @@ func TestRestore_InAPod(t *testing.T) {
 	}
 }
 
+func TestRestore_ReturnsThePushPassword(t *testing.T) {
+	p := newPod(t)
+	password := p.file("users/root/password")
+	p.must(os.MkdirAll(filepath.Dir(password), 0o700))
+	p.must(os.WriteFile(password, []byte("generated\n"), 0o600))
+
+	r := p.exec(p.lose(), "restore", "-", "--dir", p.data)
+	if got, err := os.ReadFile(password); string(got) != "generated\n" {
+		t.Errorf("the password is %q (%v) after %+v", got, err, r)
+	}
+}
+
+func TestRestore_WarnsOfAMissingAddress(t *testing.T) {
+	for host, wantWarning := range map[string]bool{"127.0.0.1": false, "203.0.113.77": true} {
+		p := newPod(t)
+		text, err := os.ReadFile(p.file("fanoutd.yaml"))
+		p.must(err)
+		text = bytes.ReplaceAll(text, []byte("127.0.0.1"), []byte(host))
+		p.must(os.WriteFile(p.file("fanoutd.yaml"), text, 0o600))
+
+		r := p.exec(p.lose(), "restore", "-", "--dir", p.data)
+		warned := strings.Contains(r.err, "lacks the address "+host)
+		if r.code != exitOK || warned != wantWarning {
+			t.Errorf("with %s: %+v", host, r)
+		}
+	}
+}
+
 func TestRestore_Refuses(t *testing.T) {
 	p := newPod(t)
 	archive := p.lose()

@@ -34,7 +34,8 @@ const (
 // Contents lists what belongs into an archive. All paths are absolute.
 type Contents struct {
 	Config *config.Config
-	// Files are the configuration and the files that it names. No directory is copied, since root.key may be in it.
+	// Files are the configuration, the files that it names, and the passwords for pushes. No directory is copied,
+	// since root.key may be in it.
 	Files []string
 	// Catalog is the path to which the catalog is unpacked.
 	Catalog string
@@ -62,6 +63,7 @@ func List(file string, lookup func(string) (string, bool)) (*Contents, error) {
 			}
 		}
 	}
+	names = append(names, pushPasswords(filepath.Dir(file))...)
 	c := &Contents{Config: cfg}
 	for _, name := range names {
 		if err := files.Abs(&name); err != nil {
@@ -73,6 +75,19 @@ func List(file string, lookup func(string) (string, bool)) (*Contents, error) {
 	}
 	c.Catalog = catalogBeside(c.Files[0])
 	return c, nil
+}
+
+// pushPasswords returns the passwords that init has generated below the directory of a configuration. The configuration
+// names only their hashes, with which nobody could push after a restore. A user may keep a password from the agent.
+func pushPasswords(dir string) (paths []string) {
+	names, _ := fs.Glob(os.DirFS(dir), "users/*/password") // the pattern is valid
+	for _, name := range names {
+		path := filepath.Join(dir, name)
+		if config.Readable(path) == nil {
+			paths = append(paths, path)
+		}
+	}
+	return paths
 }
 
 // catalogBeside returns the path of the catalog in the archive of a configuration.
