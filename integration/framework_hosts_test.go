@@ -295,9 +295,15 @@ func (h *host) requireFails(line, pattern string) {
 	}
 }
 
+// withNames lets the host resolve the names of the sites.
+func (h *host) withNames() *host {
+	h.appendFile("etc/hosts", "10.99.0.1 hq.example.com\n10.99.0.2 gd.example.com\n10.99.0.5 sz.example.com\n")
+	return h
+}
+
 // withPodman lets the host run Podman, and resolve the names of the sites.
 func (h *host) withPodman() *host {
-	h.appendFile("etc/hosts", "10.99.0.1 hq.example.com\n10.99.0.2 gd.example.com\n10.99.0.5 sz.example.com\n")
+	h.withNames()
 	h.appendFile("etc/passwd", "root:x:0:0::/root:/bin/sh\n")
 	h.appendFile("etc/containers/policy.json", `{"default": [{"type": "insecureAcceptAnything"}]}`)
 	h.appendFile("etc/containers/storage.conf", "[storage]\ndriver = 'vfs'\nrunroot = '/run/storage'\ngraphroot = '/var/lib/storage'\n")

@@ -31,8 +31,9 @@ func readmeCommands(t *testing.T) (blocks [][]string) {
 func installSites(t *testing.T, net *cable, lines []string) (sites []*host) {
 	printed := "" // by the command before
 	add := func(line string) *host {
-		sites = append(sites, net.host(regexp.MustCompile(`--site (\S+)`).FindStringSubmatch(line)[1]))
-		return sites[len(sites)-1]
+		h := net.host(regexp.MustCompile(`--site (\S+)`).FindStringSubmatch(line)[1]).withNames()
+		sites = append(sites, h)
+		return h
 	}
 	for _, line := range lines {
 		switch {
@@ -146,7 +147,7 @@ func TestInstall_ReadmeOnHosts_Long(t *testing.T) {
 	setUp()
 
 	// A city stores images under other names, and gets only some. A person sets up the node for it, on the node itself.
-	sz := net.host("sz-a")
+	sz := net.host("sz-a").withNames()
 	sz.appendFile("root/sz.yaml", `{subscribe: {repositories: ["team/**"]}, registry: {names: [{match: "**", as: "mirror/**"}]}}`)
 	const city = "fanoutctl token create --group hq/guangdong/sz --site sz-a --registry-host "
 	hq.requireFails(city+"hq.example.com", "host of site hq-a")
