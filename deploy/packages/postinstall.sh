@@ -50,4 +50,6 @@ if [ -d /run/systemd/system ]; then
 		;;
 	esac
 	systemctl $restart fanoutd.service || :
+elif [ -e /etc/fanout/fanoutd.yaml ]; then
+	echo "This machine does not run systemd. If fanoutd is running, restart it to use the new version." >&2
 fi
