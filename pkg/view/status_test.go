@@ -135,7 +135,7 @@ func TestStatus_LeftBehind(t *testing.T) {
 		LeftBehind: []string{"hq/forgotten", "hq/frozen", "hq/shadow", "hq/taken"},
 	}}}, Conflicts{}, Deletions{})
 	want := []statusItem{{
-		About: []string{"hq/frozen", "hq/taken"}, Summary: "may still serve prod/web:live, which was rolled back",
+		About: []string{"hq/frozen", "hq/taken"}, Summary: "may still serve prod/web:live, which was rolled back; bring these groups back, or end their freeze",
 		Command: "fanoutctl rollout show aaa", manual: "docs/reference/causes.md#rollback-incomplete",
 	}}
 	if diff := cmp.Diff(want, d.Decisions, cmp.AllowUnexported(statusItem{})); diff != "" {

@@ -130,6 +130,7 @@ func (l *list) addRollout(f Facts, r Rollout) {
 		behind := p
 		behind.Cause, behind.Affected = cause.RollbackIncomplete, groups
 		behind.Summary = sentence.Quote("may still serve " + r.Title + ", which was rolled back")
+		behind.Fix = sentence.New("fix-rollback-incomplete", "bring these groups back, or end their freeze")
 		l.add(behind)
 	}
 	l.addStillRunning(f, r, p)

@@ -52,7 +52,7 @@ func (l *list) addUnknownHealth(f Facts, r Rollout, p Problem) {
 }
 
 func checkReporters(groups []string) *sentence.Sentence {
-	return sentence.New("fix-rollback-no-report", "check the reporters and the link of %s", sentence.List(groups, maxNamedGroups))
+	return sentence.New("fix-check-reporters", "check the reporters and the link of %s", sentence.List(groups, maxNamedGroups))
 }
 
 // inTree returns some groups without those that have left the tree.
