@@ -74,7 +74,7 @@ func testNotificationsProblems(t *testing.T) {
 
 	gd.kill()
 	time.Sleep(5 * time.Minute)
-	got := all.requireNew("fanout: error: unreachable: gd of hq/gd\nAlso affected: hq/gd/sz\n")
+	got := all.requireNew("fanout: error: unreachable: gd of hq/gd\nAffected groups: hq/gd/sz\n")
 	if !strings.Contains(got[0], "Fix: start the agent of gd") {
 		t.Errorf("the message has no fix: %s", got[0])
 	}

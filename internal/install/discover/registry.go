@@ -8,7 +8,6 @@ import (
 	"context"
 	"crypto/x509"
 	"errors"
-	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -110,9 +109,7 @@ func (f finder) registry(ctx context.Context, r *config.Registry, password strin
 		return Finding{Text: "The certificate of " + r.URL + " is signed by an authority that this machine does not trust.",
 			Fix: strings.TrimSpace("Set registry.caFile to the certificate of that authority. " + fix), Untrusted: true}, nil
 	}
-	if request := new(url.Error); errors.As(first, &request) {
-		first = request.Err // without the address, which is known
-	}
+	first = wording.WithoutURL(first) // the sentence has it already
 	return Finding{Text: "The registry at " + r.URL + " could not be asked: " + wording.Of(first) + ".", Fix: fix}, nil
 }
 

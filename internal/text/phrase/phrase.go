@@ -56,8 +56,8 @@ func Span(d time.Duration) string {
 	return fmt.Sprintf("%dd%02dh", d/(24*time.Hour), d%(24*time.Hour)/time.Hour)
 }
 
-// OneLine makes one printable line of a text from outside, with at most a number of characters.
-func OneLine(s string, most int) string {
+// PrintableLine makes one printable line of a text from outside, with at most a number of characters.
+func PrintableLine(s string, most int) string {
 	s = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) || r == unicode.ReplacementChar {
 			return ' '

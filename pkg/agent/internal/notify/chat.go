@@ -112,7 +112,7 @@ var chats = map[string]chat{
 			case bytes.Contains(answer, []byte("returned HTTP error 429")):
 				return errBusy
 			case bytes.Contains(answer, []byte("returned HTTP error")):
-				return refusal(phrase.OneLine(string(answer), maxRefusal))
+				return refusal(phrase.PrintableLine(string(answer), maxRefusal))
 			}
 			return nil
 		},
@@ -140,7 +140,7 @@ func checkCode(answer []byte) error {
 		case slices.Contains(busyCodes, *code):
 			return fmt.Errorf("%w: code %d", errBusy, *code)
 		default:
-			return refusal(fmt.Sprintf("code %d, %s", *code, phrase.OneLine(doc.Msg+doc.ErrMsg, maxRefusal)))
+			return refusal(fmt.Sprintf("code %d, %s", *code, phrase.PrintableLine(doc.Msg+doc.ErrMsg, maxRefusal)))
 		}
 	}
 	return nil

@@ -148,7 +148,7 @@ func messageOf(alike []Problem) string {
 	var lines, names, affected []string
 	addLine := func(label, text string, most int) {
 		if text != "" {
-			lines = append(lines, phrase.Clip(phrase.OneLine(label+text, most), most))
+			lines = append(lines, phrase.Clip(phrase.PrintableLine(label+text, most), most))
 		}
 	}
 	for _, p := range alike {
@@ -163,7 +163,7 @@ func messageOf(alike []Problem) string {
 	}
 	addLine("fanout: "+title+": "+first.Cause+": ", phrase.List(names, namesShown), maxLongLine)
 	if !first.hasEnded() {
-		addLine("Also affected: ", phrase.List(slices.Compact(affected), namesShown), maxShortLine)
+		addLine("Affected groups: ", phrase.List(slices.Compact(affected), namesShown), maxShortLine)
 	}
 	if len(alike) > 1 {
 		addLine("For example, ", first.who()+":", maxShortLine)

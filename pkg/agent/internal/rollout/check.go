@@ -194,4 +194,4 @@ func failure(err error) string {
 }
 
 // oneLine makes one short line of a text from outside.
-func oneLine(s string) string { return phrase.OneLine(s, maxCheckText) }
+func oneLine(s string) string { return phrase.PrintableLine(s, maxCheckText) }

@@ -232,7 +232,7 @@ func (c *Controller) observe(ctx context.Context, o *observer, r *catalogv1.Roll
 		group := o.group(r, g)
 		c.passFreezes(ctx, o, r, g, group)
 		c.addRunning(o, r, g, group)
-		group.Reason = phrase.OneLine(group.GetReason(), maxGroupReason)
+		group.Reason = phrase.PrintableLine(group.GetReason(), maxGroupReason)
 		seen.Groups = append(seen.Groups, group)
 	}
 	if c.skipWatched(ctx, r, seen.GetGroups()) {

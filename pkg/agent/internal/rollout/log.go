@@ -45,7 +45,7 @@ func logStep(logger *slog.Logger, s Step) {
 		logger.Info("a rollout started")
 		return
 	}
-	logger.Info("a rollout changed its phase", "reason", phrase.OneLine(withoutPaths(s.rollout, reason), maxMessageReason))
+	logger.Info("a rollout changed its phase", "reason", phrase.PrintableLine(withoutPaths(s.rollout, reason), maxMessageReason))
 }
 
 var addressPath = regexp.MustCompile(`(https?://[^/?#\s]+)[/?#]\S*`)

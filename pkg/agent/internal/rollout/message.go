@@ -33,7 +33,7 @@ func messageOf(s Step, now time.Time) string {
 	reason := catalog.StepReason(s.step)
 	by := ""
 	if actor := s.step.GetActor(); actor != "fanout" {
-		by = " by " + phrase.OneLine(actor, 40)
+		by = " by " + phrase.PrintableLine(actor, 40)
 	}
 	asks, waits := false, false // asks a person, and is not answered yet
 	var what string
@@ -96,7 +96,7 @@ func messageOf(s Step, now time.Time) string {
 	if !s.fresh && !waits && (asks || now.Sub(s.step.GetAt().AsTime()) > handover) {
 		return ""
 	}
-	reason = phrase.OneLine(reason, maxMessageReason)
+	reason = phrase.PrintableLine(reason, maxMessageReason)
 	lines := append([]string{"fanout: " + titleOf(r) + " " + what, reason, healthOf(r, reason)}, todo...)
 	return strings.Join(slices.DeleteFunc(lines, func(line string) bool { return line == "" }), "\n")
 }
@@ -133,7 +133,7 @@ func healthOf(r *catalogv1.Rollout, reason string) string {
 	case rolledBack:
 		lead, others = "It still runs in ", "Not back either: "
 	}
-	line := phrase.Clip(phrase.OneLine(lead+worst.GetGroup()+": "+words, maxMessageHealth), maxMessageHealth)
+	line := phrase.Clip(phrase.PrintableLine(lead+worst.GetGroup()+": "+words, maxMessageHealth), maxMessageHealth)
 	if more := len(concerned) - 1; more > 0 {
 		line += ". " + others + phrase.Count(more, "more group")
 	}
@@ -162,9 +162,9 @@ func titleOf(r *catalogv1.Rollout) string {
 		refs += fmt.Sprintf(" and %d more", n)
 	}
 	if f := r.GetRelease(); f != nil {
-		return phrase.OneLine(f.GetName()+" "+f.GetVersion(), maxMessageRefs/2) + " (" + phrase.OneLine(refs, maxMessageRefs/2) + ")"
+		return phrase.PrintableLine(f.GetName()+" "+f.GetVersion(), maxMessageRefs/2) + " (" + phrase.PrintableLine(refs, maxMessageRefs/2) + ")"
 	}
-	return phrase.OneLine(refs, maxMessageRefs)
+	return phrase.PrintableLine(refs, maxMessageRefs)
 }
 
 func waveNames(r *catalogv1.Rollout) string {
