@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -225,6 +226,19 @@ func testOneHarborOneMemberIsCutOff(t *testing.T) {
 	a.publishAndRequireCopies("app/web:2", 1)
 	a.waitDeliveredEverywhere("app/web:2", digest)
 	a.promote("app/web:2", "stable", `{name: all, groups: ["**"]}`).waitPhase("succeeded", 1)
+
+	// The state of that member is marked as another one's, so that it is never taken for a second copy.
+	eventually(t, "only a has a stand-in", func() error {
+		stream, err := a.admin.Where(t.Context(), &adminv1.WhereRequest{Ref: "app/web:2"})
+		must(t, err)
+		where, err := stream.Recv()
+		must(t, err)
+		marked := slices.DeleteFunc(where.GetSites(), func(s *adminv1.SiteRef) bool { return s.GetStandIn() == "" })
+		if len(marked) != 1 || marked[0].GetSite() != "a" {
+			return fmt.Errorf("these have one: %v", marked)
+		}
+		return nil
+	})
 }
 
 // The Harbor is restored from a backup that is newer than all that one member has seen, so its marker shows no loss.

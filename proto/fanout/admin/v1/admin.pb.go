@@ -2507,6 +2507,8 @@ type SiteRef struct {
 	// keeps_whole means that the site takes all platforms of the image, and does not remove it for newer ones.
 	// Absent: that is not known.
 	KeepsWhole *bool `protobuf:"varint,41,opt,name=keeps_whole,json=keepsWhole,proto3,oneof" json:"keeps_whole,omitempty"`
+	// stand_in is the member whose report gives the state, since both use one registry and this site can't report on it.
+	StandIn string `protobuf:"bytes,42,opt,name=stand_in,json=standIn,proto3" json:"stand_in,omitempty"`
 	// version is the version of digest, or else of last_digest, as in WhereResponse.
 	Version string `protobuf:"bytes,50,opt,name=version,proto3" json:"version,omitempty"`
 	// last_seen is the time of the last report of a site that does not answer.
@@ -2682,6 +2684,13 @@ func (x *SiteRef) GetKeepsWhole() bool {
 		return *x.KeepsWhole
 	}
 	return false
+}
+
+func (x *SiteRef) GetStandIn() string {
+	if x != nil {
+		return x.StandIn
+	}
+	return ""
 }
 
 func (x *SiteRef) GetVersion() string {
@@ -14827,7 +14836,7 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"\bversions\x18\x04 \x03(\v2+.fanout.admin.v1.GroupRunning.VersionsEntryR\bversions\x1a;\n" +
 	"\rVersionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc9\x06\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe4\x06\n" +
 	"\aSiteRef\x12\x12\n" +
 	"\x04site\x18\x01 \x01(\tR\x04site\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x14\n" +
@@ -14851,7 +14860,8 @@ const file_fanout_admin_v1_admin_proto_rawDesc = "" +
 	"bytesSaved\x12\x18\n" +
 	"\aoffline\x18( \x01(\bR\aoffline\x12$\n" +
 	"\vkeeps_whole\x18) \x01(\bH\x00R\n" +
-	"keepsWhole\x88\x01\x01\x12\x18\n" +
+	"keepsWhole\x88\x01\x01\x12\x19\n" +
+	"\bstand_in\x18* \x01(\tR\astandIn\x12\x18\n" +
 	"\aversion\x182 \x01(\tR\aversion\x127\n" +
 	"\tlast_seen\x183 \x01(\v2\x1a.google.protobuf.TimestampR\blastSeen\x12\x1f\n" +
 	"\vlast_digest\x184 \x01(\tR\n" +

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -44,7 +45,9 @@ func (s *PublishHandlers) countCopies(w *adminv1.WhereResponse, skipOffline bool
 		case site.GetGroup() != s.Config.Group:
 			below = append(below, site)
 		case !state.Left() && !s.Desired.ProbablySharesWith(site.GetSite()):
-			storage := s.Desired.Storage(site.GetSite())
+			// A stand-in's report is about its own storage, also if this member does not know yet that the two share.
+			reporter := cmp.Or(site.GetStandIn(), site.GetSite())
+			storage := s.Desired.Storage(reporter)
 			byStorage[storage] = append(byStorage[storage], site)
 		}
 	}

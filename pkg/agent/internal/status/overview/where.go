@@ -60,8 +60,12 @@ func (o *Overview) siteRefs(view tree.HealthView, ref catalog.Ref, rec *catalogv
 		if h.GetRegistryType() == "none" {
 			continue
 		}
-		s := o.siteRef(view, ReportFor(view, h), ref, rec, again)
+		report := ReportFor(view, h)
+		s := o.siteRef(view, report, ref, rec, again)
 		s.Site, s.KeepsWhole = h.GetSite(), o.keepsWhole(h, rec)
+		if report != h {
+			s.StandIn = report.GetSite()
+		}
 		refs = append(refs, s)
 	}
 	return refs
