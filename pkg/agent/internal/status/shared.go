@@ -27,8 +27,15 @@ func StandIn(h *treev1.SiteHealth, group *treev1.GroupHealth, sites []*treev1.Si
 		// A probe proves one storage. The site may have its own server for that, which has failed with it. A Harbor has one
 		// address for its clients, however the agents reach it.
 		stillServes := other.GetRegistryType() == "harbor" || hasSameServer(h, other, group)
-		return stillServes && slices.Contains(other.GetSharesRegistryWith(), h.GetSite())
+		return stillServes && slices.Contains(other.GetSharesRegistryWith(), h.GetSite()) && !reportsOtherRegistry(h, other)
 	})
+}
+
+// reportsOtherRegistry reports whether a site's last report contradicts a member that claims to share its registry. A site
+// that has moved to another registry knows that before the other members do.
+func reportsOtherRegistry(h, other *treev1.SiteHealth) bool {
+	hasOtherURL := h.GetRegistry() != "" && h.GetRegistry() != other.GetRegistry()
+	return hasOtherURL && !slices.Contains(h.GetSharesRegistryWith(), other.GetSite())
 }
 
 // hasSameServer reports whether the URLs of two members' registries lead to one server. The URL of h is taken from its group,

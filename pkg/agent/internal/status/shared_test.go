@@ -33,3 +33,25 @@ func TestStandIn(t *testing.T) {
 		}
 	}
 }
+
+// A member may not know yet that the site has restarted with another Harbor. Its report says nothing about that one.
+func TestStandIn_SiteHasMoved(t *testing.T) {
+	for _, tt := range []struct {
+		name       string
+		registry   string
+		sharesWith []string
+		want       bool
+	}{
+		{"another Harbor", "https://copy", nil, false},
+		{"the Harbor of a third member", "https://copy", []string{"c"}, false},
+		{"another URL of the same Harbor", "https://core-2", []string{"b"}, true},
+		{"the same URL, before the first probe", "https://core-1", nil, true},
+	} {
+		starting := &treev1.SiteHealth{Site: "a", State: "unknown", Registry: tt.registry, SharesRegistryWith: tt.sharesWith}
+		up := &treev1.SiteHealth{Site: "b", State: "synced",
+			Registry: "https://core-1", RegistryType: "harbor", RegistryOk: true, SharesRegistryWith: []string{"a"}}
+		if got := StandIn(starting, nil, []*treev1.SiteHealth{starting, up}) != nil; got != tt.want {
+			t.Errorf("%s: has a stand-in: %v, want %v", tt.name, got, tt.want)
+		}
+	}
+}
