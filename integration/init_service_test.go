@@ -182,3 +182,23 @@ func TestPackages_Scripts(t *testing.T) {
 		}
 	}
 }
+
+// TestPackages_ScriptWithoutSystemd: the package can't restart the agent, so it asks for that once the site is set up.
+func TestPackages_ScriptWithoutSystemd(t *testing.T) {
+	t.Parallel()
+	h := newCable(t).host("hq-a")
+	script, err := os.ReadFile(filepath.Join("..", "deploy", "packages", "postinstall.sh"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.appendFile("root/postinstall.sh", string(script))
+	const install, request = "sh postinstall.sh configure 2>&1", "restart it to use the new version"
+
+	if out := h.run(install); strings.Contains(out, request) {
+		t.Errorf("the first install asks for a restart:\n%s", out)
+	}
+	h.run("fanoutctl init --site hq-a --no-service")
+	if out := h.run(install); !strings.Contains(out, request) {
+		t.Errorf("an upgrade asks for no restart:\n%s", out)
+	}
+}
