@@ -73,8 +73,8 @@ RACE = CGO_ENABLED=1 $(TEST) -race -short -timeout 60m \
 
 # Go 1.26 has one context of the race detector for all timers of a synctest bubble, and can crash when two threads fire them
 # at once. So a process uses one core, and race_in_halves runs two processes, each with about half of the tests.
-race_in_halves = $(RACE) -cpu 1 -skip '^Test[A-J]' $(1) & \
-	$(RACE) -cpu 1 -skip '^Test[^A-J]' $(1); status=$$?; \
+race_in_halves = $(RACE) -cpu 1 -skip '^Test[A-N]' $(1) & \
+	$(RACE) -cpu 1 -skip '^Test[^A-N]' $(1); status=$$?; \
 	wait $$! && exit $$status
 
 .PHONY: build-race
