@@ -39,7 +39,7 @@ import catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 //   - 10: a restored headquarters takes back what its groups know, and dates older images: see recovery.go and decisions.go.
 //     A group stores its clusters: see clusters.go. Waves await health, and a soak needs contact: see rollout_running.go.
 //
-// Raise the constant when a level has been released and another rule must change.
+// Level 10 was released with version 0.6.0. Raise the constant when a released level would need another rule.
 const FeatureLevel = 10
 
 // RolloutLevel is the feature level from which a rollout can continue after a takeover or past a gate, takes in
