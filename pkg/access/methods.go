@@ -60,7 +60,7 @@ var Methods = map[string]Method{
 
 	treeService + "GetRecords":    {Agents: Members | Below},
 	treeService + "GetTombstones": {Agents: Below},
-	treeService + "FindRecords":   {Agents: Below},
+	treeService + "FindRecords":   {Agents: Members | Below},
 	treeService + "ReportDown":    {Agents: Members | Below},
 
 	transferService + "Fetch":       {Agents: Members | Below | Above},

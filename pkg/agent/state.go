@@ -30,6 +30,7 @@ import (
 	"github.com/fanout-io/fanout/pkg/store"
 	"github.com/fanout-io/fanout/pkg/tree"
 	"github.com/fanout-io/fanout/pkg/trust"
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 )
 
 // openState opens the node, and what this site knows of the catalog and of its refs.
@@ -81,6 +82,9 @@ func (a *Agent) treeConfig() tree.Config {
 		return source.AuthorizePeer(ctx, a.Identity != nil, group, site)
 	}
 	tc.Manifests = source.Manifests{Store: a.Store.Store}
+	tc.Referrers = func(ctx context.Context, ref catalog.Ref, digest string) ([]*catalogv1.Descriptor, error) {
+		return a.publisher.FormerReferrers(ctx, ref, digest)
+	}
 	tc.Unlisted = func(snap *catalog.Snapshot, limit int) ([]catalog.Ref, error) { return a.refs.Unlisted(snap, limit) }
 	tc.HoldsSubscription = func(snap *catalog.Snapshot) bool { return a.desired.HoldsSubscription(snap) }
 	tc.AwaitsRestore = a.boot.AwaitsRestore

@@ -113,6 +113,9 @@ type Config struct {
 	Trust Trust
 	// Manifests are sent to children together with records. Nil: none are.
 	Manifests ManifestStore
+	// Referrers returns all referrers that this site's registry has for an earlier image of a tag. It fails if the
+	// registry lacks the image. Nil: it always fails.
+	Referrers func(ctx context.Context, ref catalog.Ref, digest string) ([]*catalogv1.Descriptor, error)
 	// Unlisted returns at most limit refs that this site has delivered, and for which a catalog has no record. Nil: none.
 	Unlisted func(snap *catalog.Snapshot, limit int) ([]catalog.Ref, error)
 	// SnapshotBytes is how much log is applied before a snapshot is taken; more if the last snapshot was

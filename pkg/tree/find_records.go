@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"slices"
+	"strings"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 	transferv1 "github.com/fanout-io/fanout/proto/fanout/transfer/v1"
@@ -60,6 +61,13 @@ func (s *service) FindRecords(ctx context.Context, req *treev1.FindRecordsReques
 	n, snap := s.n, s.n.Catalog()
 	if !message.ValidText(req.GetGroup(), req.GetSite(), req.GetEpoch(), req.GetRepository(), req.GetReference()) {
 		return nil, toStatus(message.Errorf("a search for records"))
+	}
+	if tag, digest, isFormer := strings.Cut(req.GetReference(), "@"); isFormer {
+		answer, err := n.answerFormer(ctx, req, formerImage{catalog.Ref{Repository: req.GetRepository(), Tag: tag}, digest})
+		if err != nil {
+			return nil, toStatus(err)
+		}
+		return &treev1.FindRecordsResponse{Records: []*catalogv1.Record{answer}}, nil
 	}
 	demand, err := n.demandOfCaller(ctx, snap, req)
 	if err != nil {

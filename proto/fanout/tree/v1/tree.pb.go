@@ -142,7 +142,7 @@ type FindRecordsRequest struct {
 	Revision uint64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// repository has its name at headquarters.
 	Repository string `protobuf:"bytes,5,opt,name=repository,proto3" json:"repository,omitempty"`
-	// reference is a tag, or the digest of a manifest or a blob.
+	// reference is a tag, or the digest of a manifest or a blob. TAG@DIGEST asks for the referrers of a former image.
 	Reference     string `protobuf:"bytes,6,opt,name=reference,proto3" json:"reference,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -118,13 +118,33 @@ func (dr *Deliverer) planReturn(ctx context.Context, record *catalogv1.Record) (
 	if err := dr.Node.CheckRecord(record); err != nil {
 		return nil, err
 	}
+	referrers, err := dr.referrersOfReturn(ctx, record, before)
+	if err != nil {
+		dr.Refs.Begin(ref, record.GetRevision(), observed) // so that the failure is reported
+		return nil, err
+	}
 	m := dr.newMove(&catalogv1.Record{
 		Repository: ref.Repository, Tag: ref.Tag, Revision: record.GetRevision(),
-		Target: &catalogv1.Descriptor{Digest: cmp.Or(before, observed)}, Deleted: before == "",
+		Target: &catalogv1.Descriptor{Digest: cmp.Or(before, observed)}, Referrers: referrers, Deleted: before == "",
 		PublishedAt: record.GetPublishedAt(), MaxFreeze: record.GetMaxFreeze(),
 	}, observed, seenAt)
 	m.returns = true
 	return m, nil
+}
+
+// referrersOfReturn returns the referrers of the image to which a frozen tag goes back. An empty digest has none.
+func (dr *Deliverer) referrersOfReturn(ctx context.Context, record *catalogv1.Record, digest string) ([]*catalogv1.Descriptor, error) {
+	if digest == "" {
+		return nil, nil
+	}
+	had, err := dr.Refs.DescribeHad(dr.Desired.Catalog(), record, digest)
+	if err != nil {
+		return nil, err
+	}
+	if err := dr.Node.CheckRecord(had.From); err != nil {
+		return nil, err
+	}
+	return dr.referrersOf(ctx, had)
 }
 
 // returningWith returns the other records that a rollback names together with a tag that shows the observed digest.

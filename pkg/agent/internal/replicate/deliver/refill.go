@@ -36,7 +36,26 @@ func (dr *Deliverer) refill(ctx context.Context, record *catalogv1.Record) (bool
 	if had.Wanted.GetRevision() == record.GetRevision() && dr.Desired.Keeps(ref) {
 		return true, dr.Deliver(ctx, had.Wanted, "")
 	}
+	if had.ReferrersUnknown {
+		if had.Wanted.Referrers, err = dr.referrersOf(ctx, had); err != nil {
+			dr.Refs.Begin(ref, record.GetRevision(), "") // so that the failure is reported
+			return true, err
+		}
+	}
 	return true, dr.deliverFormer(ctx, record, had.Wanted)
+}
+
+// referrersOf returns the referrers with which a frozen tag gets an image again. If no record lists them,
+// it asks headquarters. Without an answer the image counts as lost, since it may be signed.
+func (dr *Deliverer) referrersOf(ctx context.Context, had refs.Had) ([]*catalogv1.Descriptor, error) {
+	if !had.ReferrersUnknown {
+		return had.Wanted.GetReferrers(), nil
+	}
+	referrers, err := dr.Node.FormerReferrers(ctx, catalog.RefOf(had.Wanted), catalog.TagDigest(had.Wanted))
+	if err != nil {
+		return nil, fmt.Errorf("%w: asking headquarters for its signatures: %w", causes.ErrFrozenLost, err)
+	}
+	return referrers, nil
 }
 
 // deliverFormer is Deliver for an image that only a freeze keeps in the group. Newer records do not interrupt it.

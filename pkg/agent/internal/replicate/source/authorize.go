@@ -62,15 +62,21 @@ func (srv *Server) Authorize(
 	if !srv.InScope(snap, c.GetGroup(), ref.Repository) {
 		return fmt.Errorf("%w: %s is not in the scope of %s", transfer.ErrDenied, ref, c.GetGroup())
 	}
-	root := cmp.Or(srv.recent.rootOf(rec, p.GetRoot()), frozenRoot(snap, ref, p.GetRoot()))
-	if root == nil {
-		return fmt.Errorf("%w: %s was never under %s", transfer.ErrDenied, p.GetRoot(), ref)
-	}
 	var elsewhere findManifest
 	if far || !sameGroup {
 		elsewhere = func(ctx context.Context, digest string) (store.Manifest, error) {
 			return srv.manifestFor(ctx, c, p, digest)
 		}
+	}
+	root := cmp.Or(srv.recent.rootOf(rec, p.GetRoot()), frozenRoot(snap, ref, p.GetRoot()))
+	if root == nil {
+		var err error
+		if root, err = srv.formerReferrer(ctx, snap, rec, p.GetRoot(), elsewhere); err != nil {
+			return err
+		}
+	}
+	if root == nil {
+		return fmt.Errorf("%w: %s was never under %s", transfer.ErrDenied, p.GetRoot(), ref)
 	}
 	return srv.checkUnder(ctx, ref, root, digests, elsewhere)
 }

@@ -62,6 +62,9 @@ type Had struct {
 	Wanted *catalogv1.Record
 	// From is the record of headquarters that names the image: the current one, or a former one.
 	From *catalogv1.Record
+	// ReferrersUnknown means that From has only the digest of the image. Wanted lacks the referrers then, and must not be
+	// delivered without them.
+	ReferrersUnknown bool
 }
 
 // Had returns what a tag must get if the registry lacks it during a freeze. That is what this site has delivered last,
@@ -92,12 +95,12 @@ func (t *Table) Had(record *catalogv1.Record, st Stored) (Had, error) {
 	if then, _ := snap.AtFreeze(freeze, record); catalog.Optional(view.Project(then)) {
 		return Had{}, nil // no site gets an image that had expired
 	}
-	return t.describeHad(snap, record, digest)
+	return t.DescribeHad(snap, record, digest)
 }
 
-// describeHad returns the record with which a tag gets an image again. Only an image that headquarters has published under
+// DescribeHad returns the record with which a tag gets an image again. Only an image that headquarters has published under
 // the tag qualifies, with the referrers that it had.
-func (t *Table) describeHad(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (Had, error) {
+func (t *Table) DescribeHad(snap *catalog.Snapshot, record *catalogv1.Record, digest string) (Had, error) {
 	view := t.deps.Desired
 	if wanted := view.Project(record); catalog.TagDigest(wanted) == digest && !catalog.Optional(wanted) {
 		return Had{Wanted: wanted, From: record}, nil
@@ -107,18 +110,33 @@ func (t *Table) describeHad(snap *catalog.Snapshot, record *catalogv1.Record, di
 		Repository: record.GetRepository(), Tag: record.GetTag(), Revision: record.GetRevision() - 1,
 		Target: &catalogv1.Descriptor{Digest: digest}, PublishedAt: record.GetPublishedAt(), MaxFreeze: record.GetMaxFreeze(),
 	}
-	for _, from := range append([]*catalogv1.Record{record}, snap.FormerRecords(catalog.RefOf(record))...) {
-		for _, content := range catalog.Content(from) {
-			if content.Descriptor.GetDigest() == digest && view.Released(from, digest) {
-				wanted.Referrers = content.Referrers
-				return Had{Wanted: wanted, From: from}, nil
-			}
+	records := append(snap.FormerRecords(catalog.RefOf(record)), record)
+	slices.Reverse(records) // a later record may have more referrers
+	for _, from := range records {
+		if referrers, listed := referrersIn(from, digest); listed {
+			wanted.Referrers = referrers
+			return Had{Wanted: wanted, From: from}, nil
 		}
 	}
-	if now := view.Project(record); now.GetTarget().GetDigest() == digest || slices.Contains(now.GetHistory(), digest) {
-		return Had{Wanted: wanted, From: record}, nil
+	for _, from := range records {
+		if own := view.Project(from); own.GetTarget().GetDigest() == digest || slices.Contains(own.GetHistory(), digest) {
+			return Had{Wanted: wanted, From: from, ReferrersUnknown: true}, nil
+		}
 	}
 	return Had{}, causes.ErrFrozenLost
+}
+
+// referrersIn returns the referrers of an image, and whether a record lists them.
+func referrersIn(record *catalogv1.Record, digest string) (referrers []*catalogv1.Descriptor, listed bool) {
+	if catalog.Tombstone(record) && catalog.Optional(record) {
+		return nil, false // the expiry has removed them
+	}
+	for _, image := range catalog.Images(record) {
+		if image.Descriptor.GetDigest() == digest {
+			return image.Referrers, true
+		}
+	}
+	return nil, false
 }
 
 // HadImage reports whether a frozen tag had an image, even if that image is lost: see Had.

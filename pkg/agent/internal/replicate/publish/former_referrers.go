@@ -1,0 +1,35 @@
+package publish
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+
+	"github.com/fanout-io/fanout/pkg/catalog"
+)
+
+// FormerReferrers returns the referrers that this registry has for an earlier image of a tag. It fails unless the
+// registry has the image, and every referrer that it lists. It is the Referrers of tree.Config.
+func (p *Publisher) FormerReferrers(ctx context.Context, ref catalog.Ref, digest string) ([]*catalogv1.Descriptor, error) {
+	if p.Registry == nil {
+		return nil, errors.New("a witness has no registry")
+	}
+	_, closure, err := p.Content.ReadClosure(ctx, ref.Repository, digest)
+	if err != nil {
+		return nil, err
+	}
+	here, err := p.FindReferrers(ctx, ref, closure.Manifests, nil, catalog.MaxReferrers)
+	if err != nil {
+		return nil, err
+	}
+	if here.unread || len(here.Found) < len(here.Listed) {
+		return nil, fmt.Errorf("some referrers of %s can't be read", digest)
+	}
+	// The manifests may have come from the cache. A registry that has lost the image lists no referrers for it.
+	if _, err := p.Registry.Resolve(ctx, ref.Repository, digest); err != nil {
+		return nil, err
+	}
+	return here.Found, nil
+}

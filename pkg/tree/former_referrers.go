@@ -1,0 +1,166 @@
+package tree
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
+	treev1 "github.com/fanout-io/fanout/proto/fanout/tree/v1"
+
+	"github.com/fanout-io/fanout/internal/transport/known"
+	"github.com/fanout-io/fanout/pkg/catalog"
+	"github.com/fanout-io/fanout/pkg/tree/internal/message"
+)
+
+// The history of a record has only digests. So a site asks headquarters for the referrers of a former image, by a call of
+// FindRecords with the reference TAG@DIGEST. The answer is a signed tombstone with that reference as its tag. No catalog
+// accepts such a tag, so the answer can't pass for a change. An older agent finds no record.
+
+// formerTimeout bounds how long headquarters waits for the registry of one member.
+const formerTimeout = 20 * time.Second
+
+// formerImage is an image that a tag had earlier.
+type formerImage struct {
+	ref    catalog.Ref
+	digest string
+}
+
+func (f formerImage) reference() string { return f.ref.Tag + "@" + f.digest }
+
+// isIn reports whether a catalog knows that the tag had the image.
+func (f formerImage) isIn(snap *catalog.Snapshot) bool {
+	current, _ := snap.Get(f.ref)
+	return slices.ContainsFunc(append(snap.FormerRecords(f.ref), current), func(rec *catalogv1.Record) bool {
+		all := catalog.Project(rec, "") // its history includes the releases
+		return all.GetTarget().GetDigest() == f.digest || slices.Contains(all.GetHistory(), f.digest)
+	})
+}
+
+// FormerReferrers returns the referrers that the registries of headquarters have for an earlier image of a tag. It fails
+// if none of them has the image. The result is verified.
+func (n *Node) FormerReferrers(ctx context.Context, ref catalog.Ref, digest string) ([]*catalogv1.Descriptor, error) {
+	answer, err := n.describeFormer(ctx, formerImage{ref, digest})
+	if err != nil {
+		return nil, err
+	}
+	if err := n.CheckRecord(answer); err != nil {
+		return nil, err
+	}
+	return answer.GetReferrers(), nil
+}
+
+// answerFormer is FindRecords for a former image. A member of the same group asks only about this site's registry.
+func (n *Node) answerFormer(ctx context.Context, req *treev1.FindRecordsRequest, image formerImage) (*catalogv1.Record, error) {
+	if !catalog.ValidDigest(image.digest) {
+		return nil, message.Errorf("a search for a former image")
+	}
+	if req.GetGroup() == n.cfg.Group {
+		if err := n.cfg.AuthorizePeer(ctx, req.GetGroup(), req.GetSite()); err != nil {
+			return nil, refused("%v", err)
+		}
+		return n.describeFormerHere(ctx, image)
+	}
+	demand, err := n.demandOfCaller(ctx, n.Catalog(), req)
+	if err != nil {
+		return nil, err
+	}
+	if !catalog.MatchScope(demand, image.ref.Repository) {
+		return nil, refused("%s is not in the scope of %s", image.ref, req.GetGroup())
+	}
+	return n.describeFormer(ctx, image)
+}
+
+// describeFormer returns the signed answer of headquarters.
+func (n *Node) describeFormer(ctx context.Context, image formerImage) (*catalogv1.Record, error) {
+	if !n.cfg.headquarters() {
+		ctx, cancel := context.WithTimeout(ctx, 2*formerTimeout)
+		defer cancel()
+		return known.Ask(ctx, n.Above().InOrder(), func(ctx context.Context, addr string) (*catalogv1.Record, error) {
+			return n.askForFormer(ctx, addr, image)
+		})
+	}
+	snap := n.Catalog()
+	signer := n.trust.signingKey(snap)
+	answer, err := n.describeFormerInGroup(ctx, image)
+	if err != nil {
+		return nil, err
+	}
+	if signer != nil {
+		return catalog.WithSignature(answer, signer.SignRecord(answer, snap.Position().GetEpoch())), nil
+	}
+	if document, _ := n.trust.known(); document != nil {
+		return nil, refused("%s has no signing key", n.cfg.Site)
+	}
+	return answer, nil
+}
+
+// describeFormerInGroup unites the answers of the members that have the image, since one may have missed a referrer.
+func (n *Node) describeFormerInGroup(ctx context.Context, image formerImage) (*catalogv1.Record, error) {
+	ctx, cancel := context.WithTimeout(ctx, formerTimeout)
+	defer cancel()
+	others := n.Roster().Members
+	answers, errs := make([]*catalogv1.Record, len(others)+1), make([]error, len(others)+1)
+	var calls sync.WaitGroup
+	for i, member := range others {
+		calls.Go(func() { answers[i+1], errs[i+1] = n.askForFormer(ctx, member.Addr, image) })
+	}
+	answers[0], errs[0] = n.describeFormerHere(ctx, image)
+	calls.Wait()
+
+	answers = slices.DeleteFunc(answers, func(answer *catalogv1.Record) bool { return answer == nil })
+	if len(answers) == 0 {
+		return nil, errors.Join(errs...)
+	}
+	var all []*catalogv1.Descriptor
+	for _, answer := range answers {
+		all = append(all, answer.GetReferrers()...)
+	}
+	slices.SortFunc(all, func(x, y *catalogv1.Descriptor) int { return strings.Compare(x.GetDigest(), y.GetDigest()) })
+	united := answers[0]
+	united.Referrers = slices.CompactFunc(all, func(x, y *catalogv1.Descriptor) bool { return x.GetDigest() == y.GetDigest() })
+	return united, nil
+}
+
+// describeFormerHere returns what this site's registry has.
+func (n *Node) describeFormerHere(ctx context.Context, image formerImage) (*catalogv1.Record, error) {
+	snap := n.Catalog()
+	if n.cfg.Referrers == nil || !image.isIn(snap) {
+		return nil, fmt.Errorf("%s does not know %s as an image of %s", n.cfg.Site, image.digest, image.ref)
+	}
+	referrers, err := n.cfg.Referrers(ctx, image.ref, image.digest)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", n.cfg.Site, err)
+	}
+	return &catalogv1.Record{
+		Repository: image.ref.Repository, Tag: image.reference(), Revision: snap.Position().GetRevision(), Deleted: true,
+		Target: &catalogv1.Descriptor{Digest: image.digest}, Referrers: referrers,
+	}, nil
+}
+
+// askForFormer returns the answer of one parent or member.
+func (n *Node) askForFormer(ctx context.Context, addr string, image formerImage) (*catalogv1.Record, error) {
+	conn, err := n.cfg.Dial(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := treev1.NewTreeServiceClient(conn).FindRecords(ctx, &treev1.FindRecordsRequest{
+		Group: n.cfg.Group, Site: n.cfg.Site, Epoch: n.Catalog().Position().GetEpoch(),
+		Repository: image.ref.Repository, Reference: image.reference(),
+	})
+	if err != nil {
+		return nil, err
+	}
+	if len(resp.GetRecords()) == 0 {
+		return nil, errors.New("that agent is too old to list the referrers of a former image: upgrade it")
+	}
+	answer := resp.GetRecords()[0]
+	if answer.GetRepository() != image.ref.Repository || answer.GetTag() != image.reference() {
+		return nil, message.Errorf("the record of another image")
+	}
+	return answer, nil
+}
