@@ -88,9 +88,10 @@ func (c *collector) run(ctx context.Context) (sum Collection, err error) {
 	if err != nil {
 		return sum, fmt.Errorf("listing repositories: %w", err)
 	}
+	unrepaired := c.repairLongLinks(repos)
 	var errs []error
 	for _, repo := range repos {
-		got, err := c.collectRepository(ctx, repo, cutoff)
+		got, err := c.collectRepository(ctx, repo, unrepaired, cutoff)
 		sum.add(got)
 		if ctx.Err() != nil {
 			return sum, ctx.Err()
@@ -118,15 +119,15 @@ var errRemoving = errors.New("removing unneeded content")
 var errKeep = errors.New("finding out what must be kept")
 
 // repositories lists all repositories, including those without manifests.
-func (c *collector) repositories() (repos []string, err error) {
-	err = filepath.WalkDir(c.repositoriesPath(), func(path string, d fs.DirEntry, err error) error {
+func (u *usage) repositories() (repos []string, err error) {
+	err = filepath.WalkDir(u.repositoriesPath(), func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return ignoreGone(err)
 		}
 		if !d.IsDir() || !strings.HasPrefix(d.Name(), "_") {
 			return nil
 		}
-		repo, err := filepath.Rel(c.repositoriesPath(), filepath.Dir(path))
+		repo, err := filepath.Rel(u.repositoriesPath(), filepath.Dir(path))
 		if err != nil {
 			return err
 		}

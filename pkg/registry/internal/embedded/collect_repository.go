@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -32,7 +33,7 @@ type repositoryView struct {
 	kept      map[string]bool // manifests
 }
 
-func (c *collector) collectRepository(ctx context.Context, repo string,
+func (c *collector) collectRepository(ctx context.Context, repo string, unrepaired map[string]bool,
 	cutoff time.Time) (sum Collection, err error) {
 	v := &repositoryView{c: c, repo: repo, named: map[string]named{}, kept: map[string]bool{}}
 	if err := v.read(cutoff); err != nil {
@@ -58,7 +59,7 @@ func (c *collector) collectRepository(ctx context.Context, repo string,
 	if err != nil {
 		return sum, err
 	}
-	sum.Links, err = v.removeLayers(ctx, needed, cutoff)
+	sum.Links, err = v.removeLayers(ctx, needed, unrepaired, cutoff)
 	if err != nil {
 		return sum, err
 	}
@@ -167,25 +168,25 @@ func (v *repositoryView) manifest(digest string) (named, error) {
 // keep marks a manifest and those below it. It also marks a manifest that the repository lacks: an index may
 // be present without some of its platforms, and the referrers of these stay with it. An unreadable manifest
 // is an error, as it may name anything.
-func (v *repositoryView) keep(digest string) error {
-	if v.kept[digest] {
-		return nil
-	}
-	v.kept[digest] = true
-	if _, there := v.revisions[digest]; !there {
-		return nil
-	}
-	n, err := v.manifest(digest)
-	if err != nil {
-		return err
-	}
-	for _, alias := range n.aliases {
-		v.kept[alias] = true
-	}
-	for _, d := range n.all {
-		if err := v.keep(d); err != nil {
+func (v *repositoryView) keep(root string) error {
+	// Clients can nest indexes to any depth, so this does not recurse.
+	for todo := []string{root}; len(todo) > 0; todo = todo[1:] {
+		digest := todo[0]
+		if v.kept[digest] {
+			continue
+		}
+		v.kept[digest] = true
+		if _, there := v.revisions[digest]; !there {
+			continue
+		}
+		n, err := v.manifest(digest)
+		if err != nil {
 			return err
 		}
+		for _, alias := range n.aliases {
+			v.kept[alias] = true
+		}
+		todo = append(todo, n.all...)
 	}
 	return nil
 }
@@ -273,13 +274,14 @@ func (v *repositoryView) forgetHistory(cutoff time.Time) error {
 // removeLayers removes the links to blobs that no manifest of the repository names. It reads the manifests
 // again, since some that were selected for removal may have been used in the meantime. A manifest that is put
 // later has renewed what it names.
-func (v *repositoryView) removeLayers(ctx context.Context, needed map[string]bool,
+func (v *repositoryView) removeLayers(ctx context.Context, needed, unrepaired map[string]bool,
 	cutoff time.Time) (n int, err error) {
 	manifests, err := entries(v.c.revisionsPath(v.repo), linkFile)
 	if err != nil {
 		return 0, err
 	}
 	used := map[string]bool{}
+	maps.Copy(used, unrepaired)
 	for _, m := range manifests {
 		if !m.there {
 			continue // deleted, or not written yet
@@ -299,22 +301,30 @@ func (v *repositoryView) removeLayers(ctx context.Context, needed map[string]boo
 	// The registry finds a blob that is requested by its SHA-512 through the link by SHA-256, so that link
 	// must stay as long.
 	slices.SortStableFunc(layers, func(a, b entry) int { return strings.Compare(b.digest, a.digest) })
+	stays := func(l entry) bool { return used[l.digest] || needed[l.digest] || !l.used.Before(cutoff) }
+	unresolved := map[string]bool{}
 	for _, l := range layers {
-		if !digests.Long(l.digest) || !l.there || !used[l.digest] && !needed[l.digest] &&
-			l.used.Before(cutoff) {
+		if !digests.Long(l.digest) || !l.there || !stays(l) {
 			continue
 		}
-		target, err := readLink(filepath.Join(v.c.layerPath(v.repo, l.digest), linkFile))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		switch stored, err := v.c.readLongLink(v.repo, l.digest); {
+		case err == nil:
+			used[stored] = true
+		case errors.Is(err, errUnresolved):
+			unresolved[l.digest] = true
+		case !errors.Is(err, fs.ErrNotExist):
 			return 0, err
 		}
-		used[target] = true
 	}
 	var doomed []string
 	for _, l := range layers {
-		if !used[l.digest] && !needed[l.digest] && l.used.Before(cutoff) && oci.KnownDigest(l.digest) {
+		if !stays(l) && oci.KnownDigest(l.digest) {
 			doomed = append(doomed, l.digest)
 		}
+	}
+	doomed, err = v.rescueUnresolved(ctx, unresolved, doomed)
+	if err != nil {
+		return 0, err
 	}
 	return v.removeLinks(ctx, doomed, v.c.layerPath, cutoff)
 }

@@ -46,25 +46,6 @@ func (e *Registry) DropDamaged(ctx context.Context, digest string) (bool, error)
 	return true, nil
 }
 
-// storedAs returns the digest under which the storage has some content; empty if it has none. That is the
-// digest by SHA-256, which the links by another algorithm contain.
-func (c *collector) storedAs(digest string) (string, error) {
-	if !digests.Long(digest) {
-		return digest, nil
-	}
-	repos, err := c.repositories()
-	if err != nil {
-		return "", fmt.Errorf("looking for %s: %w", digest, err)
-	}
-	for _, repo := range repos {
-		stored, err := readLink(filepath.Join(c.layerPath(repo, digest), linkFile))
-		if !errors.Is(err, fs.ErrNotExist) {
-			return stored, err
-		}
-	}
-	return "", nil
-}
-
 // reader returns an error when its context ends.
 type reader struct {
 	ctx context.Context

@@ -141,6 +141,9 @@ func persistentSecret(path string) (string, error) {
 	}
 	err = os.Link(temp, path)
 	if errors.Is(err, os.ErrExist) {
+		if _, err := os.Stat(path); err != nil {
+			return "", fmt.Errorf("%s is a broken link, so remove it: %w", path, err)
+		}
 		return persistentSecret(path) // another registry with this folder was first
 	}
 	if err != nil { // a file system without hard links
@@ -253,7 +256,9 @@ func startDistribution(ctx context.Context, e *Registry) (app http.Handler, stop
 			"maintenance": {"uploadpurging": map[any]any{"enabled": false}},
 		},
 		Middleware: map[string][]configuration.Middleware{
-			"storage": {{Name: hidingName, Options: configuration.Parameters{hidingName: private(e.cfg.Private)}}},
+			"storage": {{Name: hidingName, Options: configuration.Parameters{
+				hidingName: private(e.cfg.Private), usageOption: e.garbage.usage,
+			}}},
 		},
 	}
 	conf.HTTP.Secret = e.secret

@@ -54,13 +54,17 @@ func (p private) guard(next http.Handler) http.Handler {
 // hidingName is the name of hiding among the storage middleware of the distribution registry.
 const hidingName = "fanout-private"
 
+// usageOption is the option of the middleware that has the usage for its linkingDriver.
+const usageOption = "usage"
+
 // registerHiding makes the middleware known to the distribution registry.
 var registerHiding = sync.OnceFunc(func() {
 	// It fails only if the name is taken.
 	_ = middleware.Register(hidingName, func(_ context.Context, d driver.StorageDriver,
 		options map[string]any) (driver.StorageDriver, error) {
 		p, _ := options[hidingName].(private)
-		return hiding{d, p}, nil
+		u, _ := options[usageOption].(*usage)
+		return hiding{linkingDriver{d, u}, p}, nil
 	})
 })
 
@@ -73,7 +77,7 @@ type hiding struct {
 
 // hides reports whether a client's lists leave out a path of the storage.
 func (h hiding) hides(ctx context.Context, file string) bool {
-	name := strings.TrimPrefix(file, "/docker/registry/v2/repositories/")
+	name := strings.TrimPrefix(file, repositoriesInDriver)
 	dir, tag := path.Split(name)
 	hold := strings.HasSuffix(dir, "/_manifests/tags/") && oci.IsHoldTag(tag)
 	// The catalog lists a repository for its folder of manifests. The repositories below it may be readable.

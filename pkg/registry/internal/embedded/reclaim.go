@@ -85,6 +85,9 @@ func (e *Registry) Reclaimable(ctx context.Context, o ReclaimOptions,
 			return sum, err
 		}
 	}
+	for _, repo := range repos {
+		s.followLongLinks(c, repo)
+	}
 	linked, err := c.linked(ctx)
 	for digest := range linked {
 		if s.needed[digest] {
@@ -126,6 +129,22 @@ func (s survey) add(c *collector, repo string, expendable func(repo, tag string)
 		s.needed[l.digest] = true
 	}
 	return err
+}
+
+// followLongLinks notes that what keeps a SHA-512 digest also keeps the stored blob.
+func (s survey) followLongLinks(c *collector, repo string) {
+	links, _ := c.longLinks(repo) // collector.linked reports the error
+	for _, digest := range links {
+		stored, err := c.readLongLink(repo, digest)
+		if err != nil {
+			continue
+		}
+		s.needed[stored] = s.needed[stored] || s.needed[digest]
+		s.tagged[stored] = s.tagged[stored] || s.tagged[digest]
+		if s.shown[digest].After(s.shown[stored]) {
+			s.shown[stored] = s.shown[digest]
+		}
+	}
 }
 
 // mark follows the tags of a repository as a collection would after the grace period.

@@ -230,18 +230,25 @@ func (u *usage) renewForUpload(r *http.Request, repo, id string) error {
 
 // renewBlob renews a blob and then a repository's link to it, so that a link is never newer than its target.
 func (u *usage) renewBlob(repo, digest string) error {
-	if digests.Long(digest) {
-		// Blobs are stored by SHA-256. A link by another algorithm contains that digest.
-		target, err := readLink(filepath.Join(u.layerPath(repo, digest), linkFile))
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		return errors.Join(u.renewBlob(repo, target),
-			u.renew(filepath.Join(u.layerPath(repo, digest), linkFile)))
+	if !digests.Long(digest) {
+		return u.renewStored(repo, digest)
 	}
+	stored, err := u.readLongLink(repo, digest)
+	if errors.Is(err, errUnresolved) {
+		err = u.resolveLongLink(repo, digest) // this renews the blob and its links
+		if errors.Is(err, errUnresolved) {
+			return nil // the registry reports the blob as missing, and accepts it again
+		}
+		return err
+	}
+	if err != nil {
+		return ignoreGone(err)
+	}
+	return errors.Join(u.renewStored(repo, stored), u.renew(filepath.Join(u.layerPath(repo, digest), linkFile)))
+}
+
+// renewStored is renewBlob for the digest under which a blob is stored.
+func (u *usage) renewStored(repo, digest string) error {
 	return errors.Join(u.renew(filepath.Join(u.blobPath(digest), dataFile)),
 		u.renew(filepath.Join(u.layerPath(repo, digest), linkFile)))
 }
@@ -272,6 +279,8 @@ const (
 	linkFile    = "link"
 	dataFile    = "data"
 	currentLink = "current/link"
+
+	repositoriesInDriver = "/docker/registry/v2/repositories/" // as a storage driver sees it
 )
 
 func (u *usage) repositoriesPath() string          { return filepath.Join(u.root, "repositories") }

@@ -1,0 +1,175 @@
+package embedded
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha512"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/distribution/distribution/v3/registry/storage/driver"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+	"github.com/fanout-io/fanout/internal/registry/oci"
+)
+
+// Blobs are stored by SHA-256. A long link is a repository's link to a blob by its SHA-512 digest. It must contain
+// the SHA-256 digest, and the repository needs a link by that digest, too. So a link is followed for one step only.
+//
+// When the distribution registry mounts a blob, it writes the requested digest into the link. A long link then
+// points to itself. linkingDriver prevents that, but existing storage may have such unresolved links.
+
+// errUnresolved means that a long link contains another digest than one by SHA-256.
+var errUnresolved = errors.New("the link does not name a stored blob")
+
+// linkingDriver is a storage in which a mount leaves the same links as an upload.
+type linkingDriver struct {
+	driver.StorageDriver
+	usage *usage
+}
+
+// PutContent implements driver.StorageDriver. If it fails for a mount, the registry begins an upload.
+func (d linkingDriver) PutContent(ctx context.Context, path string, content []byte) error {
+	repo, link, isLongLink := strings.Cut(strings.TrimPrefix(path, repositoriesInDriver), "/_layers/sha512/")
+	pointsToItself := isLongLink && link == digests.Hex(string(content))+"/"+linkFile
+	if !pointsToItself {
+		return d.StorageDriver.PutContent(ctx, path, content)
+	}
+	return d.usage.resolveLongLink(repo, string(content))
+}
+
+// longLinks returns the digests of a repository's long links.
+func (u *usage) longLinks(repo string) (links []string, err error) {
+	sums, err := os.ReadDir(filepath.Join(u.layersPath(repo), "sha512"))
+	for _, sum := range sums {
+		links = append(links, "sha512:"+sum.Name())
+	}
+	return links, ignoreGone(err)
+}
+
+// readLongLink returns the SHA-256 digest in a long link.
+func (u *usage) readLongLink(repo, digest string) (string, error) {
+	stored, err := readLink(filepath.Join(u.layerPath(repo, digest), linkFile))
+	if err == nil && !oci.ValidDigest(stored) {
+		return "", errUnresolved
+	}
+	return stored, err
+}
+
+// storedAs returns the SHA-256 digest under which some content is stored. It returns "" for a SHA-512 digest to
+// which no repository has an intact link.
+func (u *usage) storedAs(digest string) (string, error) {
+	if !digests.Long(digest) {
+		return digest, nil
+	}
+	repos, err := u.repositories()
+	if err != nil {
+		return "", fmt.Errorf("looking for %s: %w", digest, err)
+	}
+	for _, repo := range repos {
+		stored, err := u.readLongLink(repo, digest)
+		leadsNowhere := errors.Is(err, fs.ErrNotExist) || errors.Is(err, errUnresolved) || errors.Is(err, errBadLink)
+		if !leadsNowhere {
+			return stored, err
+		}
+	}
+	return "", nil
+}
+
+// resolveLongLink copies an intact long link from any repository. It returns errUnresolved if there is none.
+func (u *usage) resolveLongLink(repo, digest string) error {
+	stored, err := u.storedAs(digest)
+	if err != nil {
+		return err
+	}
+	if stored == "" {
+		return errUnresolved
+	}
+	return u.writeLongLink(repo, digest, stored)
+}
+
+// writeLongLink renews a blob, and links a repository to it by both of its digests.
+func (u *usage) writeLongLink(repo, digest, stored string) error {
+	if err := u.renew(filepath.Join(u.blobPath(stored), dataFile)); err != nil {
+		return err
+	}
+	if err := writeLink(u.layerPath(repo, stored), stored); err != nil {
+		return err
+	}
+	return writeLink(u.layerPath(repo, digest), stored)
+}
+
+// writeLink atomically replaces the link in a directory.
+func writeLink(dir, target string) error {
+	if err := os.MkdirAll(dir, 0o777); err != nil {
+		return err
+	}
+	temp, err := os.Create(filepath.Join(dir, linkFile+"."+rand.Text()))
+	if err != nil {
+		return err
+	}
+	defer os.Remove(temp.Name())
+	_, err = temp.WriteString(target)
+	if err := errors.Join(err, temp.Sync(), temp.Close()); err != nil {
+		return err
+	}
+	return os.Rename(temp.Name(), filepath.Join(dir, linkFile))
+}
+
+// repairLongLinks resolves long links before a collection, which may remove the last intact one. It returns the
+// digests whose repair has failed, as on a full disk. Their links must stay in all repositories.
+func (c *collector) repairLongLinks(repos []string) (unrepaired map[string]bool) {
+	unrepaired = map[string]bool{}
+	for _, repo := range repos {
+		links, _ := c.longLinks(repo) // the collection of the repository reports the error
+		for _, digest := range links {
+			if _, err := c.readLongLink(repo, digest); !errors.Is(err, errUnresolved) {
+				continue
+			}
+			if err := c.resolveLongLink(repo, digest); err != nil && !errors.Is(err, errUnresolved) {
+				unrepaired[digest] = true
+			}
+		}
+	}
+	return unrepaired
+}
+
+// rescueUnresolved looks for the blobs of unresolved links among those that the repository is about to lose, and
+// returns the others. If mounts have overwritten all intact links to a blob, only its content identifies it.
+func (v *repositoryView) rescueUnresolved(ctx context.Context, unresolved map[string]bool,
+	doomed []string) (rest []string, err error) {
+	if len(unresolved) == 0 {
+		return doomed, nil
+	}
+	for _, stored := range doomed {
+		digest, err := v.c.longDigestOf(ctx, stored)
+		if ignoreGone(err) != nil {
+			return nil, err
+		}
+		if unresolved[digest] {
+			_ = v.c.writeLongLink(v.repo, digest, stored) // otherwise the next collection tries again
+		} else {
+			rest = append(rest, stored)
+		}
+	}
+	return rest, nil
+}
+
+// longDigestOf reads a stored blob, and returns its SHA-512 digest.
+func (u *usage) longDigestOf(ctx context.Context, stored string) (string, error) {
+	f, err := os.Open(filepath.Join(u.blobPath(stored), dataFile))
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	h := sha512.New()
+	if _, err := io.Copy(h, reader{ctx, f}); err != nil {
+		return "", err
+	}
+	return digests.Sum(h), nil
+}
