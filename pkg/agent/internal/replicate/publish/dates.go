@@ -17,6 +17,14 @@ const maxDatedConfig = 1 << 20
 // buildTime returns the date of an image if that is plausible, or zero. An image has it in its configuration, and an
 // index has that of its first image. Helm charts, other artifacts and some indexes have an annotation.
 func (p *Publisher) buildTime(ctx context.Context, repo, digest string) (time.Time, error) {
+	return p.buildTimeAtDepth(ctx, repo, digest, 0)
+}
+
+// buildTimeAtDepth is buildTime for a manifest below some indexes. One that is too deep to be published has no date.
+func (p *Publisher) buildTimeAtDepth(ctx context.Context, repo, digest string, depth int) (time.Time, error) {
+	if depth > registry.MaxDepth {
+		return time.Time{}, nil
+	}
 	m, err := p.Content.ReadManifest(ctx, repo, digest)
 	if err != nil {
 		return time.Time{}, err
@@ -26,7 +34,7 @@ func (p *Publisher) buildTime(ctx context.Context, repo, digest string) (time.Ti
 		return time.Time{}, err
 	}
 	if len(parsed.Children) > 0 {
-		at, err := p.buildTime(ctx, repo, parsed.Children[0].GetDigest())
+		at, err := p.buildTimeAtDepth(ctx, repo, parsed.Children[0].GetDigest(), depth+1)
 		if !at.IsZero() || errors.Is(err, registry.ErrUnavailable) {
 			return at, err
 		}

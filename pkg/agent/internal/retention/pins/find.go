@@ -175,8 +175,34 @@ func (p *Pinner) wholeImages(ctx context.Context, repo string) map[string]string
 	return whole
 }
 
-// parts returns the manifests below a manifest. One that is gone has none.
+// parts returns the manifests below a manifest, each once. It stops at the size of the largest image that can be
+// published, since nothing has checked a push yet.
 func (p *Pinner) parts(ctx context.Context, repo, digest string) (digests []string, err error) {
+	seen := map[string]bool{digest: true}
+	for indexes := []string{digest}; len(indexes) > 0; indexes = indexes[1:] {
+		children, err := p.children(ctx, repo, indexes[0])
+		if err != nil {
+			return nil, err
+		}
+		for _, child := range children {
+			if seen[child.GetDigest()] {
+				continue
+			}
+			seen[child.GetDigest()] = true
+			digests = append(digests, child.GetDigest())
+			if len(digests) == registry.MaxClosureManifests {
+				return digests, nil
+			}
+			if desired.IsIndex(child) {
+				indexes = append(indexes, child.GetDigest())
+			}
+		}
+	}
+	return digests, nil
+}
+
+// children returns the manifests that an index lists. One that is gone has none.
+func (p *Pinner) children(ctx context.Context, repo, digest string) ([]*registry.Descriptor, error) {
 	m, err := p.Content.ReadManifest(ctx, repo, digest)
 	if errors.Is(err, transfer.ErrNotFound) {
 		return nil, nil
@@ -188,14 +214,5 @@ func (p *Pinner) parts(ctx context.Context, repo, digest string) (digests []stri
 	if err != nil {
 		return nil, nil //nolint:nilerr // it is no index
 	}
-	for _, child := range parsed.Children {
-		if digests = append(digests, child.GetDigest()); desired.IsIndex(child) {
-			more, err := p.parts(ctx, repo, child.GetDigest())
-			if err != nil {
-				return nil, err
-			}
-			digests = append(digests, more...)
-		}
-	}
-	return digests, nil
+	return parsed.Children, nil
 }
