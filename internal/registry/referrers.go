@@ -104,6 +104,9 @@ func (c *Client) lacksReferrers() bool {
 	return !c.noReferrers.IsZero() && time.Since(c.noReferrers) < apiMemory
 }
 
+// maxEmptyPages is how many more pages than entries a list of referrers may have.
+const maxEmptyPages = 100
+
 // referrersAPI requests the list of referrers; supported is false if the registry has no such API.
 func (c *Client) referrersAPI(ctx context.Context, repo,
 	digest string) (list ReferrerList, supported bool, err error) {
@@ -146,7 +149,10 @@ func (c *Client) referrersAPI(ctx context.Context, repo,
 			list.Referrers = append(list.Referrers, d)
 		}
 		next, err := nextPage(resp.Header)
-		if err != nil || next != nil && seen[next.Encode()] {
+		// Pages without entries never reach MaxEntries, so they have their own limit.
+		tooManyEmpty := len(seen) >= len(list.Referrers)+len(list.Invalid)+maxEmptyPages
+		endless := next != nil && (seen[next.Encode()] || tooManyEmpty)
+		if err != nil || endless {
 			return ReferrerList{}, false, in.invalidResponse(resp, "its list of referrers does not end")
 		}
 		if n := len(list.Referrers) + len(list.Invalid); next != nil && n >= MaxEntries {
