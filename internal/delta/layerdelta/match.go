@@ -31,6 +31,7 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 		Platform struct{ OS, Architecture, Variant string }
 	}
 	seen := map[child]bool{}
+	read := map[string]Image{} // an index may list one manifest for many platforms
 	for todo := []child{{Digest: digest}}; len(todo) > 0 && len(seen) < maxManifests; todo = todo[1:] {
 		name := ""
 		if p := todo[0].Platform; p.OS != "" {
@@ -42,21 +43,29 @@ func Images(digest, platform string, get func(digest string) ([]byte, error)) (i
 			continue
 		}
 		seen[todo[0]] = true
-		content, err := get(todo[0].Digest)
-		if err != nil {
-			return nil, err
+		digest := todo[0].Digest
+		image, wasRead := read[digest]
+		if !wasRead {
+			content, err := get(digest)
+			if err != nil {
+				return nil, err
+			}
+			if content == nil {
+				continue
+			}
+			var m struct {
+				Image
+				Manifests []child
+			}
+			if err := json.Unmarshal(content, &m); err != nil {
+				return nil, fmt.Errorf("manifest %s: %w", digest, err)
+			}
+			image, read[digest] = m.Image, m.Image
+			todo = append(todo, m.Manifests...)
 		}
-		var m struct {
-			Image
-			Manifests []child
-		}
-		if content == nil {
-			continue
-		} else if err := json.Unmarshal(content, &m); err != nil {
-			return nil, fmt.Errorf("manifest %s: %w", todo[0].Digest, err)
-		}
-		if m.Platform, todo = name, append(todo, m.Manifests...); len(m.Layers) > 0 {
-			images = append(images, m.Image)
+		if len(image.Layers) > 0 {
+			image.Platform = name
+			images = append(images, image)
 		}
 	}
 	return images, nil
