@@ -228,6 +228,7 @@ func list[T any](ctx context.Context, c *Client, path string, query url.Values) 
 				return
 			}
 		}
+		yield(none, fmt.Errorf("the list %s has more than %d pages: check whether a proxy drops the query", path, maxPages))
 	}
 }
 
