@@ -195,6 +195,7 @@ func (e *Registry) Run(ctx context.Context) error {
 		defer close(hooksDone)
 		hooks.run(hookCtx)
 	}()
+	app = keepLongDigest(app)
 	handler := private(e.cfg.Private).guard(e.admit(e.answerMisses(e.heal(e.garbage.guard(hooks.watch(app))))))
 	handler = e.gate.wrap(e.serveProbe(keepClientPort(handler)))
 	if wrap := e.cfg.Env.OrReal().WrapRegistry; wrap != nil {

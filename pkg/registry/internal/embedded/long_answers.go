@@ -1,0 +1,52 @@
+package embedded
+
+import (
+	"net/http"
+	"strings"
+
+	"github.com/fanout-io/fanout/internal/names/digests"
+)
+
+const digestHeader = "Docker-Content-Digest"
+
+// keepLongDigest wraps a handler. If a request names a blob by SHA-512, so does the response. The distribution
+// registry would answer with the SHA-256 digest, which fails clients that compare the two.
+func keepLongDigest(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if digest := requestedBlob(r); digests.Long(digest) && digests.Valid(digest) {
+			w = digestWriter{w, digest}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// requestedBlob returns the name of the blob that a request reads, or whose upload it completes. The name may be
+// empty or invalid.
+func requestedBlob(r *http.Request) string {
+	name, isBlob := strings.CutPrefix(r.URL.Path, "/v2/"+nameIn(r)+"/blobs/")
+	switch {
+	case !isBlob:
+		return ""
+	case r.Method == http.MethodPut:
+		return r.URL.Query().Get("digest")
+	default:
+		return name
+	}
+}
+
+// digestWriter replaces the digest by which a response names its blob.
+type digestWriter struct {
+	http.ResponseWriter
+	digest string
+}
+
+func (w digestWriter) WriteHeader(status int) {
+	header := w.Header()
+	if stored := header.Get(digestHeader); stored != "" {
+		header.Set(digestHeader, w.digest)
+		if base, ok := strings.CutSuffix(header.Get("Location"), stored); ok {
+			header.Set("Location", base+w.digest)
+		}
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
