@@ -74,6 +74,11 @@ func (c *Client) do(ctx context.Context, in call) (*http.Response, error) {
 		if c.limit.note(in, err); err == nil {
 			return resp, nil
 		}
+		if ctx.Err() != nil {
+			// A refusal may not have been read or examined to its end. In Harbor, a missing project would then
+			// look like a wrong password.
+			return nil, canceled(in.op, ctx)
+		}
 		var e *Error
 		if !errors.As(err, &e) || e.Status != 0 || e.cause == nil || in.single || try == connectionTries ||
 			!brokenConnection(e) {

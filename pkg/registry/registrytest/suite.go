@@ -173,6 +173,7 @@ func (s suite) blobCanceled(t *testing.T, c *registry.Client, repo string) {
 	b := Bytes(rand.Uint64(), 9<<20)
 	d := registry.DigestOf(b)
 	ctx, cancel := context.WithCancelCause(t.Context())
+	defer cancel(nil)
 	why := errors.New("enough")
 	src := Arriving(b, 5<<20)
 	done := make(chan error, 1)
@@ -180,6 +181,11 @@ func (s suite) blobCanceled(t *testing.T, c *registry.Client, repo string) {
 		_, err := c.PushBlob(ctx, repo, d, src)
 		done <- err
 	}()
+	select {
+	case <-src.Waiting():
+	case err := <-done:
+		t.Fatalf("the push ended before it waited for the rest: %v", err)
+	}
 	cancel(why)
 	err := <-done
 	if !errors.Is(err, why) {
