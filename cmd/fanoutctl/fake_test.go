@@ -22,6 +22,7 @@ import (
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
+	"github.com/fanout-io/fanout/internal/testing/ports"
 	"github.com/fanout-io/fanout/internal/testing/ramdisk"
 	"github.com/fanout-io/fanout/pkg/identity"
 )
@@ -484,7 +485,5 @@ func treeOnce(groups ...*adminv1.TreeGroup) func(*adminv1.TreeRequest, grpc.Serv
 
 func closedPort(t *testing.T) string {
 	t.Helper()
-	l := listenTCP(t)
-	l.Close()
-	return l.Addr().String()
+	return ports.Closed(t)
 }

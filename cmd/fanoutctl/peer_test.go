@@ -71,15 +71,7 @@ func TestPeer(t *testing.T) {
 		p.learn(t.Context(), c)
 		return nil
 	}
-	free := func() string {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close()
-		return l.Addr().String()
-	}
-	own, balanced := free(), free()
+	own, balanced := closedPort(t), closedPort(t)
 	for _, tt := range []struct{ addr, site, own, refused string }{
 		{own, "hq-a", own, ""},
 		{own, "hq-a", own, ""},

@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
+	"github.com/fanout-io/fanout/internal/testing/ports"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 	"github.com/fanout-io/fanout/pkg/registry/registrytest"
@@ -110,7 +111,7 @@ func TestEmbedded_KeepsWhatItHas(t *testing.T) {
 	dir := t.TempDir()
 	img := registrytest.NewImage(1, registrytest.Bytes(1, 5000))
 	run := func(f func(*registry.Client)) {
-		ln, err := net.Listen("tcp", "127.0.0.1:0")
+		ln, err := net.Listen("tcp", ports.Closed(t))
 		must(t, err)
 		e, err := registry.NewEmbedded(registry.EmbeddedConfig{Dir: dir, Listener: ln})
 		must(t, err)

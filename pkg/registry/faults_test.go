@@ -18,6 +18,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fanout-io/fanout/internal/testing/ports"
 	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/pkg/registry"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
@@ -139,14 +140,12 @@ func testStalls(t *testing.T) {
 }
 
 func TestUnreachable(t *testing.T) {
-	srv := httptest.NewServer(http.NotFoundHandler())
-	srv.Close()
-	c := client(t, registry.Config{URL: srv.URL})
+	addr := ports.Closed(t)
+	c := client(t, registry.Config{URL: "http://" + addr})
 	_, err := c.Resolve(t.Context(), repo, "v1")
 	wantIs(t, err, registry.ErrUnavailable)
 	wantIs(t, err, syscall.ECONNREFUSED)
-	want := fmt.Sprintf("resolve %s:v1: %s/v2/: %s: connection refused", repo, srv.URL,
-		strings.TrimPrefix(srv.URL, "http://"))
+	want := fmt.Sprintf("resolve %s:v1: http://%s/v2/: %s: connection refused", repo, addr, addr)
 	if err.Error() != want {
 		t.Errorf("got %q\nwant %q", err, want)
 	}

@@ -4,7 +4,6 @@ import (
 	"encoding/pem"
 	"io"
 	"log"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -14,6 +13,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/fanout-io/fanout/internal/testing/ports"
 	"github.com/fanout-io/fanout/pkg/config"
 	"github.com/fanout-io/fanout/pkg/registry/harbortest"
 )
@@ -51,14 +51,7 @@ func TestRegistry(t *testing.T) {
 	page := serve(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/html")
 	}))
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := l.Close(); err != nil {
-		t.Fatal(err)
-	}
-	nothing := "http://" + l.Addr().String()
+	nothing := "http://" + ports.Closed(t)
 	right := write(t, filepath.Join(t.TempDir(), "right"), []byte(h.Password()+"\n"))
 	wrong := write(t, filepath.Join(t.TempDir(), "wrong"), []byte("guess"))
 	host := func(url string) string { return strings.TrimPrefix(url, "http://") }

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/client"
+	"github.com/fanout-io/fanout/internal/testing/ports"
 	"github.com/fanout-io/fanout/pkg/identity"
 	adminv1 "github.com/fanout-io/fanout/proto/fanout/admin/v1"
 )
@@ -46,7 +47,7 @@ func TestClient_Proxy(t *testing.T) {
 		t.Cleanup(func() { l.Close() })
 		return l
 	}
-	agent, cutting, closed := listen(), listen(), listen()
+	agent, cutting, closed := listen(), listen(), ports.Closed(t)
 	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(source(identity.ID{Group: "hq", Site: "hq-a"}).ServerTLS())))
 	go func() { _ = server.Serve(agent) }()
 	defer server.Stop()
@@ -72,10 +73,9 @@ func TestClient_Proxy(t *testing.T) {
 		from.Close()
 	}))
 	defer proxy.Close()
-	closed.Close()
 
-	call := func(direct net.Listener, account *url.Userinfo, user *identity.Source) (raw, explained error) {
-		c, err := client.New(client.Config{Servers: client.Addresses{{HostPort: direct.Addr().String()}}, Identity: user,
+	call := func(direct string, account *url.Userinfo, user *identity.Source) (raw, explained error) {
+		c, err := client.New(client.Config{Servers: client.Addresses{{HostPort: direct}}, Identity: user,
 			Proxy: http.ProxyURL(&url.URL{Scheme: "http", User: account, Host: proxy.Listener.Addr().String()})})
 		must(t, err)
 		defer c.Close()
@@ -83,7 +83,7 @@ func TestClient_Proxy(t *testing.T) {
 		return err, c.Explain(err)
 	}
 	alice, account := source(identity.ID{User: "alice"}), url.UserPassword("me", "secret")
-	for name, direct := range map[string]net.Listener{"refused": closed, "cut": cutting} {
+	for name, direct := range map[string]string{"refused": closed, "cut": cutting.Addr().String()} {
 		if err, _ := call(direct, account, alice); status.Code(err) != codes.Unimplemented { // the agent has answered
 			t.Errorf("%s: %v", name, err)
 		}

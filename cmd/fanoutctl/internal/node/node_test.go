@@ -20,6 +20,7 @@ import (
 	"github.com/fanout-io/fanout/cmd/fanoutctl/internal/mirror"
 	"github.com/fanout-io/fanout/internal/probe"
 	"github.com/fanout-io/fanout/internal/registry"
+	"github.com/fanout-io/fanout/internal/testing/ports"
 	"github.com/fanout-io/fanout/pkg/identity"
 	"github.com/fanout-io/fanout/pkg/view"
 )
@@ -122,10 +123,8 @@ func (s *scene) useHarbor(t *testing.T) {
 }
 
 // deadRegistry returns a registry that has stopped.
-func deadRegistry() mirror.Registry {
-	server := httptest.NewServer(nil)
-	server.Close()
-	return mirror.Registry{Site: "gd-b", URL: server.URL}
+func deadRegistry(t *testing.T) mirror.Registry {
+	return mirror.Registry{Site: "gd-b", URL: "http://" + ports.Closed(t)}
 }
 
 func TestCheck(t *testing.T) {
@@ -138,8 +137,8 @@ func TestCheck(t *testing.T) {
 	}{
 		{"all is well", func(*testing.T, *scene) {}, "site gd-a ok, " + pulls},
 		{"a file is gone", func(_ *testing.T, s *scene) { s.setup.Files = []string{"hosts.toml"} }, "files fail files"},
-		{"the site is down", func(_ *testing.T, s *scene) { s.setup.Registries[0] = deadRegistry() }, "site gd-b fail no-answer"},
-		{"one member is down", func(_ *testing.T, s *scene) { s.setup.Registries = append(s.setup.Registries, deadRegistry()) },
+		{"the site is down", func(t *testing.T, s *scene) { s.setup.Registries[0] = deadRegistry(t) }, "site gd-b fail no-answer"},
+		{"one member is down", func(t *testing.T, s *scene) { s.setup.Registries = append(s.setup.Registries, deadRegistry(t)) },
 			"site gd-a ok, site gd-b warn no-answer, " + pulls},
 		{"a proxy has no registry behind it", func(_ *testing.T, s *scene) {
 			s.answers = func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) }

@@ -9,6 +9,8 @@ import (
 	"net"
 	"net/http/httptest"
 	"testing"
+
+	"github.com/fanout-io/fanout/internal/testing/ports"
 )
 
 // Servers has the addresses of the servers.
@@ -25,8 +27,6 @@ type Servers struct {
 // Start starts the servers, which end with the test.
 func Start(t *testing.T) Servers {
 	t.Helper()
-	down := httptest.NewServer(nil)
-	down.Close()
 	web := httptest.NewServer(nil)
 	t.Cleanup(web.Close)
 	unknown := startTLS(t, tls.NoClientCert)
@@ -34,7 +34,7 @@ func Start(t *testing.T) Servers {
 	roots := x509.NewCertPool()
 	roots.AddCert(strict.Certificate())
 	return Servers{
-		Down:      down.Listener.Addr().String(),
+		Down:      ports.Closed(t),
 		Closing:   listen(t, func(c net.Conn) { _ = c.Close() }),
 		Silent:    listen(t, func(c net.Conn) { <-t.Context().Done(); _ = c.Close() }),
 		Web:       web.Listener.Addr().String(),
