@@ -50,11 +50,22 @@ func TestCollect_TwoRegistriesOverOneFolder(t *testing.T) {
 	collect(t, b)
 }
 
+// folderWithGarbage returns the folder of a registry with one old image that has no tag. No collection runs while
+// the image is pushed and aged, so the first one finds all of it.
+func folderWithGarbage(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	e := embedded(t, registry.EmbeddedConfig{Dir: dir, Grace: grace})
+	registrytest.Push(t, client(t, registry.Config{URL: e.URL()}), repo, "", registrytest.NewImage(1, layer(1)))
+	age(t, dir, 2*grace)
+	return dir
+}
+
 // Collections run at the interval, also after a restart.
 func TestCollect_AtAnInterval(t *testing.T) {
-	dir := t.TempDir()
+	dir := folderWithGarbage(t)
 	collected := make(chan registry.Collection, 100)
-	e := embedded(t, registry.EmbeddedConfig{Dir: dir, Grace: grace, Collect: 20 * time.Millisecond,
+	embedded(t, registry.EmbeddedConfig{Dir: dir, Grace: grace, Collect: 20 * time.Millisecond,
 		Collected: func(c registry.Collection, err error) {
 			if err != nil {
 				t.Error(err)
@@ -64,20 +75,13 @@ func TestCollect_AtAnInterval(t *testing.T) {
 			default:
 			}
 		}})
-	registrytest.Push(t, client(t, registry.Config{URL: e.URL()}), repo, "", registrytest.NewImage(1, layer(1)))
-	age(t, dir, 2*grace)
-	deadline := time.After(20 * time.Second)
-	for {
+	for _, want := range []registry.Collection{{Blobs: 3, Manifests: 1, Bytes: 3000}, {}} {
 		select {
 		case c := <-collected:
-			if c.Blobs == 0 {
-				continue
+			if c.Blobs != want.Blobs || c.Manifests != want.Manifests || c.Bytes < want.Bytes {
+				t.Errorf("took %+v, want %+v", c, want)
 			}
-			if c.Blobs != 3 || c.Manifests != 1 || c.Bytes < 3000 {
-				t.Errorf("took %+v", c)
-			}
-			return
-		case <-deadline:
+		case <-time.After(20 * time.Second):
 			t.Fatal("nothing was collected")
 		}
 	}

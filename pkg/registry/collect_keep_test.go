@@ -63,9 +63,9 @@ func TestCollect_KeepAndForget(t *testing.T) {
 // Nothing is removed while it is unknown what must stay. The next attempt follows before the interval is
 // over.
 func TestCollect_WaitsForKeep(t *testing.T) {
-	dir := t.TempDir()
+	dir := folderWithGarbage(t)
 	asked, collected := 0, make(chan registry.Collection, 10)
-	e := embedded(t, registry.EmbeddedConfig{
+	embedded(t, registry.EmbeddedConfig{
 		Dir: dir, Grace: grace, Collect: 500 * time.Millisecond,
 		Keep: func(string) (map[string]bool, error) {
 			if asked++; asked < 3 {
@@ -80,8 +80,6 @@ func TestCollect_WaitsForKeep(t *testing.T) {
 			collected <- c
 		},
 	})
-	registrytest.Push(t, client(t, registry.Config{URL: e.URL()}), repo, "", registrytest.NewImage(1, layer(1)))
-	age(t, dir, 2*grace)
 	select {
 	case c := <-collected:
 		if c.Blobs != 3 {
