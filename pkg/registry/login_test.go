@@ -43,15 +43,30 @@ func logins(t *testing.T, refusal int) map[string]*registrytest.Login {
 	return map[string]*registrytest.Login{"Basic": {Refusal: refusal}, "Token": tokens}
 }
 
+// expireTokens treats the first token that is sent with each method and URL as expired. So every request must be
+// repeated with a new token, and that one is valid however long the client takes.
+func expireTokens(next http.Handler) http.Handler {
+	var first sync.Map
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok {
+			expired, _ := first.LoadOrStore(r.Method+" "+r.RequestURI, token)
+			if token == expired {
+				r.Header.Set("Authorization", "Bearer expired")
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
 // TestSuite_Logins runs the test suite with registries that check a password in different ways. Between the
 // tests the password changes in the registry, and afterwards in the file.
 func TestSuite_Logins(t *testing.T) {
-	elsewhere := &registrytest.Login{TokenLife: 200 * time.Millisecond}
+	elsewhere := &registrytest.Login{}
 	elsewhere.Tokens(t)
 	for name, l := range map[string]*registrytest.Login{
 		"Expired403": {Refusal: http.StatusForbidden}, "ShortTokensFromElsewhere": elsewhere} {
 		t.Run(name, func(t *testing.T) {
-			d := registrytest.NewDouble(t, embedded(t, registry.EmbeddedConfig{}).URL(), l.Habit)
+			d := registrytest.NewDouble(t, embedded(t, registry.EmbeddedConfig{}).URL(), expireTokens, l.Habit)
 			l.SetPassword("0")
 			file := newAccount("0")
 			c := client(t, registry.Config{URL: d.URL, ChunkBytes: 3 << 20, TokenService: l.TokenService,
@@ -129,18 +144,30 @@ func TestRefusedPassword(t *testing.T) {
 func TestRefusedPassword_Harbor(t *testing.T) {
 	for name, knobs := range map[string]harbortest.Knobs{"Harbor": {}, "Plain": {Plain: true}} {
 		t.Run(name, func(t *testing.T) {
-			h, c := harbor(t, harbortest.Config{Knobs: knobs},
-				func(cfg *registry.Config) { cfg.Password = secret("wrong") })
-			for range 5 {
-				_, err := c.Resolve(t.Context(), repo, "v1")
-				wantIs(t, err, registry.ErrUnauthorized)
-				wantIs(t, c.EnsureRepository(t.Context(), repo),
-					map[bool]error{false: registry.ErrUnauthorized}[knobs.Plain])
-				wantIs(t, c.Ping(t.Context()), registry.ErrUnauthorized)
-			}
-			if n := len(h.Requests()); n > 3 {
-				t.Errorf("%d requests", n)
-			}
+			// In real time, the client would repeat its first request if the answer took 300 ms.
+			synctest.Test(t, func(t *testing.T) {
+				h := harbortest.New(harbortest.Config{Knobs: knobs})
+				defer h.Close()
+				conf := registry.Config{Type: registry.TypeHarbor, URL: "http://registry.example",
+					Username: h.Username(), Password: secret("wrong"), Transport: handled{h}}
+				if knobs.Plain {
+					conf.Type = registry.TypeOCI
+				}
+				c := client(t, conf)
+				for range 5 {
+					_, err := c.Resolve(t.Context(), repo, "v1")
+					wantIs(t, err, registry.ErrUnauthorized)
+					wantIs(t, c.EnsureRepository(t.Context(), repo),
+						map[bool]error{false: registry.ErrUnauthorized}[knobs.Plain])
+					wantIs(t, c.Ping(t.Context()), registry.ErrUnauthorized)
+				}
+				if n := len(h.Requests()); n > 3 {
+					t.Errorf("%d requests", n)
+				}
+				if v := h.Violations(); len(v) > 0 {
+					t.Errorf("violations: %v", v)
+				}
+			})
 		})
 	}
 }
