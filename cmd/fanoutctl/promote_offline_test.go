@@ -48,8 +48,8 @@ func TestPromote_SkipOffline(t *testing.T) {
 					{Site: "hq-b", Group: "hq", Refs: answers{offline}},
 				}})
 			}
-			args := []string{"--server", onSocket(t, agent), "promote", "prod/web:2.0", "--yes"}
-			r := runCtl(t, append(args, strings.Fields(tc.args)...)...)
+			args := []string{"promote", "prod/web:2.0", "--yes"}
+			r := runInVirtualTime(t, agent, append(args, strings.Fields(tc.args)...)...)
 			if r.code != tc.code || !strings.Contains(r.err, tc.text) {
 				t.Errorf("%+v", r)
 			}

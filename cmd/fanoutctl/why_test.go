@@ -32,15 +32,15 @@ func TestWhy(t *testing.T) {
 // TestTop: without a terminal, the transfers are printed once, unless --watch is given.
 func TestTop(t *testing.T) {
 	asked := 0
-	server := onSocket(t, &fake{top: func() (*adminv1.TopResponse, error) {
+	agent := &fake{top: func() (*adminv1.TopResponse, error) {
 		asked++
 		return &adminv1.TopResponse{}, nil
-	}})
-	if r := runCtl(t, "--server", server, "top"); r.code != 0 || r.out != "No transfers.\n" || asked != 1 {
+	}}
+	if r := runInVirtualTime(t, agent, "top"); r.code != 0 || r.out != "No transfers.\n" || asked != 1 {
 		t.Errorf("asked %d times: %+v", asked, r)
 	}
 	asked = 0
-	if r := runCtl(t, "--server", server, "top", "--watch", "--timeout", (topEvery + 500*time.Millisecond).String(), "-o", "json"); r.code != 0 || strings.Count(r.out, "\n") != 2 || asked != 2 {
+	if r := runInVirtualTime(t, agent, "top", "--watch", "--timeout", (topEvery + 500*time.Millisecond).String(), "-o", "json"); r.code != 0 || strings.Count(r.out, "\n") != 2 || asked != 2 {
 		t.Errorf("asked %d times: %+v", asked, r)
 	}
 }
