@@ -8,7 +8,7 @@ import (
 	"net"
 	"syscall"
 	"testing"
-	"time"
+	"testing/synctest"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
+	"github.com/fanout-io/fanout/internal/testing/world"
 	"github.com/fanout-io/fanout/internal/transport/callerr"
 	"github.com/fanout-io/fanout/internal/transport/callerr/callerrtest"
 )
@@ -26,10 +27,10 @@ func dial(ctx context.Context, addr string) (net.Conn, error) {
 	return new(net.Dialer).DialContext(ctx, "tcp", addr)
 }
 
-func connect(t *testing.T, addr string, creds credentials.TransportCredentials,
-	more ...grpc.DialOption) grpc_health_v1.HealthClient {
+func connect(t *testing.T, dial callerr.Dialer, addr string,
+	creds credentials.TransportCredentials) grpc_health_v1.HealthClient {
 	t.Helper()
-	conn, err := grpc.NewClient("passthrough:///"+addr, append(callerr.Options(dial, creds), more...)...)
+	conn, err := grpc.NewClient("passthrough:///"+addr, callerr.Options(dial, creds)...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +65,7 @@ func TestCause(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			_, err := connect(t, tt.addr, tt.creds).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
+			_, err := connect(t, dial, tt.addr, tt.creds).Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
 			var e *callerr.Error
 			if !errors.As(err, &e) || e.Answered() || !tt.want(e.Cause()) {
 				t.Errorf("got %v", err)
@@ -82,13 +83,22 @@ func TestCause(t *testing.T) {
 // TestCause_Silent: the cause is known when gRPC gives up a connection on which the server sends nothing.
 func TestCause_Silent(t *testing.T) {
 	t.Parallel()
-	client := connect(t, callerrtest.Start(t).Silent, insecure.NewCredentials(),
-		grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: 50 * time.Millisecond}))
-	_, err := client.Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
-	var e *callerr.Error
-	if !errors.As(err, &e) || !errors.Is(e.Cause(), callerr.ErrSilent) {
-		t.Errorf("got %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w := world.New(t, 1)
+		server, user := w.Host("server", ""), w.Host("user", "").Env()
+		l, err := server.Env().Listen("tcp", server.Addr(7400))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer l.Close()
+		dial := func(ctx context.Context, addr string) (net.Conn, error) { return user.Dial(ctx, "tcp", addr) }
+		client := connect(t, dial, server.Addr(7400), insecure.NewCredentials())
+		_, err = client.Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
+		var e *callerr.Error
+		if !errors.As(err, &e) || !errors.Is(e.Cause(), callerr.ErrSilent) {
+			t.Errorf("got %v", err)
+		}
+	})
 }
 
 // TestAnswered: a status from the server has no cause on this side, whatever its code is.
@@ -106,7 +116,7 @@ func TestAnswered(t *testing.T) {
 	grpc_health_v1.RegisterHealthServer(s, h)
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(s.Stop)
-	client := connect(t, l.Addr().String(), insecure.NewCredentials())
+	client := connect(t, dial, l.Addr().String(), insecure.NewCredentials())
 
 	_, err = client.Check(t.Context(), &grpc_health_v1.HealthCheckRequest{})
 	var e *callerr.Error
