@@ -264,8 +264,11 @@ func TestCollectorHangs(t *testing.T) {
 		t.Errorf("%d ended, %d sent", ended, sent)
 	}
 	hangs.Store(false)
-	await(t, "a span that is taken", func() bool { delivery(tracer, someParent); return taken.Load() > 0 })
-	await(t, "a word of that", func() bool { return strings.Contains(log.String(), "takes spans again") })
+	// The collector may take a request that the tracer has given up. So spans are sent until both have seen one.
+	await(t, "a span that is taken, and a word of that", func() bool {
+		delivery(tracer, someParent)
+		return taken.Load() > 0 && strings.Contains(log.String(), "takes spans again")
+	})
 	hangs.Store(true)
 	delivery(tracer, someParent)
 	tracer.Close()
