@@ -20,7 +20,7 @@ const maxSubjects = 8
 func (srv *Server) formerReferrer(
 	ctx context.Context, snap *catalog.Snapshot, rec *catalogv1.Record, digest string, elsewhere findManifest,
 ) (*catalogv1.Descriptor, error) {
-	if rec == nil || len(snap.AllFreezes(srv.Desired.Env.Now())) == 0 {
+	if rec == nil || len(snap.AllFreezes(srv.Sites.Neighbors.Env.Now())) == 0 {
 		return nil, nil
 	}
 	ref, images := catalog.RefOf(rec), formerImages(snap, rec)
