@@ -6,7 +6,6 @@ import (
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/desired"
 	"github.com/fanout-io/fanout/pkg/agent/internal/site/local"
-	"github.com/fanout-io/fanout/pkg/agent/internal/site/refs"
 	"github.com/fanout-io/fanout/pkg/catalog"
 )
 
@@ -20,7 +19,7 @@ func (r *Reconciler) isExpendable(h hold, undo bool) bool {
 	if err != nil || !desired.IsComplete(snap) {
 		return false
 	}
-	if stage == refs.Undoable {
+	if stage.IsUndoable() {
 		return undo && !r.Config.Headquarters()
 	}
 	return !stage.NeedsHold()

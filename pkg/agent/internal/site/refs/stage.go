@@ -25,6 +25,8 @@ const (
 	Expired
 	// Wanted: a tag must show it.
 	Wanted
+	// WantedAndUndoable: both apply. It stays held, since the tag that shows it can move at any time.
+	WantedAndUndoable
 	// Disputed: it is held, since it lost a conflict that is not resolved.
 	Disputed
 	// Staged: it is held, since it waits for its tag, or a wave, a rollback or the end of a freeze may move a tag to it.
@@ -38,7 +40,10 @@ const (
 )
 
 // NeedsHold reports whether an image must be held.
-func (s Stage) NeedsHold() bool { return s == Undoable || s >= Disputed }
+func (s Stage) NeedsHold() bool { return s.IsUndoable() || s >= Disputed }
+
+// IsUndoable reports whether an image is held only for an undo.
+func (s Stage) IsUndoable() bool { return s == Undoable || s == WantedAndUndoable }
 
 // Stage returns the stage of an image in a repository.
 func (t *Table) Stage(snap *catalog.Snapshot, repo, digest string) (Stage, error) {
@@ -68,19 +73,27 @@ func (t *Table) stage(snap *catalog.Snapshot, repo, digest string, depth int) (S
 	if snap.Purged(repo, digest) { // neither a freeze nor a conflict keeps it
 		return Purged, nil
 	}
-	highest := Unwanted
+	highest, undoable := Unwanted, false
 	for _, record := range t.deps.Desired.Naming(snap, repo, digest) {
 		stage, err := t.stageIn(snap, record, digest)
 		if err != nil {
 			return Unwanted, err
 		}
-		if highest = max(highest, stage); catalog.TagDigest(record) == digest && depth > 0 {
+		highest = max(highest, stage)
+		undoable = undoable || stage == Undoable
+		if catalog.TagDigest(record) == digest && depth > 0 {
 			if held, err := t.heldImagesOf(snap, record, depth-1); err != nil {
 				return Unwanted, err
 			} else if len(held) > 0 {
 				highest = max(highest, Signing)
 			}
 		}
+	}
+	switch { // a higher stage without a hold must not end the hold for an undo
+	case undoable && highest == Wanted:
+		return WantedAndUndoable, nil
+	case undoable && highest == Expired:
+		return Undoable, nil
 	}
 	return highest, nil
 }
