@@ -122,7 +122,8 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 		Carrier:     g.GetCarrier(), Labels: g.GetLabels(), DetachedSince: g.GetDetachedSince(),
 		Answers: !g.GetLost() && g.GetRoot() != "",
 	}
-	isTooOldToFollow := g.FollowsSuccessors == nil && out.GetAnswers() && o.Node.Catalog().Recovery() != nil && o.Node.OtherHistory(g)
+	otherHistory := o.Node.OtherHistory(g)
+	isTooOldToFollow := g.FollowsSuccessors == nil && out.GetAnswers() && o.Node.Catalog().Recovery() != nil && otherHistory
 	if isTooOldToFollow { // its own reason advises the command that moves its tags back
 		out.Reason = "foreign epoch: its agents are too old to keep newer tags; upgrade them"
 	}
@@ -132,6 +133,9 @@ func (o *Overview) TreeGroup(g *treev1.GroupHealth, sites []*treev1.SiteHealth, 
 	}
 	for _, h := range sites {
 		m := o.treeMember(h, head)
+		if otherHistory && states.OfSite(m) == states.Synced { // its revision stands for other changes
+			m.State, m.Since = string(states.Behind), nil
+		}
 		m.ExternalUrl = o.Node.Catalog().Member(h.GetSite()).GetExternalUrl()
 		m.Standby = o.Node.Catalog().Member(h.GetSite()).GetStandby()
 		for _, s := range g.GetSites() {
