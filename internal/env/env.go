@@ -20,8 +20,8 @@ import (
 )
 
 // Env is what an agent needs from its machine. All fields must be safe for concurrent use, and must not change
-// once the Env is in use. Only Proxy, DiskFault, MachineTime, Clock and WrapRegistry may be nil. The methods of a nil
-// Env use the real surroundings.
+// once the Env is in use. Only Proxy, DiskFault, MachineTime, Clock, WrapRegistry and Applied may be nil. The methods
+// of a nil Env use the real surroundings.
 type Env struct {
 	// Listen is like net.Listen, for the networks "tcp" and "unix".
 	Listen func(network, address string) (net.Listener, error)
@@ -46,6 +46,9 @@ type Env struct {
 	Shrink int
 	// WrapRegistry is put in front of the embedded registry, also for the agent's own requests.
 	WrapRegistry func(http.Handler) http.Handler
+	// Applied is called after each command of the raft log, with its index and the resulting *catalog.Snapshot. Unlike a
+	// watcher, it misses no state.
+	Applied func(index uint64, state any)
 }
 
 // Bound returns a bound of production, divided by Env.Shrink.

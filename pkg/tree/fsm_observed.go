@@ -1,0 +1,24 @@
+package tree
+
+import "github.com/hashicorp/raft"
+
+// observedFSM reports each state of the catalog to a test. See env.Env.Applied.
+type observedFSM struct {
+	*fsm
+	observe func(index uint64, state any)
+}
+
+// observedBy returns the state machine for raft. observe may be nil.
+func (f *fsm) observedBy(observe func(index uint64, state any)) raft.FSM {
+	if observe == nil {
+		return f
+	}
+	return observedFSM{f, observe}
+}
+
+// Apply implements raft.FSM.
+func (f observedFSM) Apply(log *raft.Log) any {
+	response := f.fsm.Apply(log)
+	f.observe(log.Index, f.snapshot())
+	return response
+}
