@@ -190,7 +190,7 @@ var storageFormats = []struct {
 	{9, "f3cb5cde482e9e48827476bbc3258cb68ddfce79", true},
 	{9, "33054cca9b5379a2097c49ba45a87cc5252962eb", true},
 	{10, "db5cd02bf2cb36173b0667c39e63ffaedf743e82", true},
-	{11, "99b681a01c0c0e658c1f913e74744f4f4f120da0", false},
+	{11, "99b681a01c0c0e658c1f913e74744f4f4f120da0", true},
 }
 
 // Files that users of the first release have written.

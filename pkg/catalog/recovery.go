@@ -14,6 +14,9 @@ import (
 // maxRecovery bounds a Recovery, in bytes.
 const maxRecovery = 256 << 10
 
+// keptImageLevel is the feature level from which a pending restore takes back a record whose image a purge lists.
+const keptImageLevel = 11
+
 // Recovery returns what the group stores about a restore of headquarters, or nil.
 func (s *Snapshot) Recovery() *catalogv1.Recovery { return s.recovery }
 
@@ -89,8 +92,11 @@ func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	}
 	rec, ref := proto.CloneOf(t.Record), RefOf(t.Record)
 	rec.Origin, rec.Signature = "", nil // no registry here may take it for its own push
+	// Purges return before all other records. So an image looks purged until the tags that have kept it are back. Only the
+	// leader can tell those from outdated records.
+	leaderHasChecked := m.level >= keptImageLevel && recovery.IsPending(m.recovery)
 	for _, image := range Content(rec) {
-		if err := m.checkNotPurged(ref, image.Descriptor.GetDigest()); err != nil {
+		if err := m.checkNotPurged(ref, image.Descriptor.GetDigest()); err != nil && !leaderHasChecked {
 			return nil, err
 		}
 	}

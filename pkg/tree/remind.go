@@ -145,7 +145,7 @@ func lostRecords(snap *catalog.Snapshot, saved uint64, w *treev1.Welcome) []*cat
 	}
 	if ancestors := w.GetAncestors(); w.GetRecovering() && ancestors[len(ancestors)-1].GetAdopted() {
 		for rec := range snap.Records() {
-			if rec.GetRevision() <= saved && lost.HasRollouts(rec) {
+			if rec.GetRevision() <= saved && lost.NamesGroups(rec) {
 				records = append(records, rec)
 			}
 		}
@@ -220,7 +220,7 @@ func (r *reminder) verifiedRecords() (verified []*catalogv1.Record) {
 	var invalid error
 	for _, rec := range r.req.GetRecords() {
 		err := r.keys.VerifyRecord(rec, child, n.cfg.Env.Now())
-		if err == nil && lost.HasRollouts(rec) {
+		if err == nil && lost.NamesGroups(rec) {
 			for g := range n.Catalog().Groups() {
 				if grouppath.Below(g.GetPath(), child) {
 					err = cmp.Or(err, r.keys.VerifyRecord(rec, g.GetPath(), n.cfg.Env.Now()))

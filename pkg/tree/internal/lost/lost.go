@@ -22,7 +22,9 @@ type Records map[catalog.Ref]*newest
 
 type newest struct {
 	record *catalogv1.Record
-	// byChild has the forms of a record with rollouts. Each names only the groups within one child.
+	// children are those that have returned the record.
+	children []string
+	// byChild has the forms of a record that names groups. Each names only the groups within one child.
 	byChild map[string]*catalogv1.Record
 }
 
@@ -42,7 +44,13 @@ func (r Records) Add(history recovery.History, child string, rec *catalogv1.Reco
 		known = &newest{record: rec}
 		r[ref] = known
 	}
-	if topRollout(rec) == nil || history.Compare(ChangeOf(known.record), ChangeOf(rec)) > 0 {
+	if history.Compare(ChangeOf(known.record), ChangeOf(rec)) > 0 {
+		return
+	}
+	if !slices.Contains(known.children, child) {
+		known.children = append(known.children, child)
+	}
+	if !NamesGroups(rec) {
 		return
 	}
 	if known.byChild == nil {
@@ -78,15 +86,59 @@ func (r Records) Decide(
 			history.Compare(earlier, decided) < 0 {
 			decided = earlier // the record comes from another restore
 		}
+		flat := flatten(n.record, digest, n.pushedTo(groups, headquarters))
+		missesPurge := func(image catalog.Target) bool { return r.missesPurge(snap, n, image.Descriptor.GetDigest()) }
+		if slices.ContainsFunc(catalog.Content(flat), missesPurge) {
+			continue
+		}
 		rollout := topRollout(restored).GetRollout()
 		sameRollout := snap.Rollout(rollout) != nil && rollout == topRollout(n.record).GetRollout()
 		taken = append(taken, &catalogv1.TakeBack{
-			Record: flatten(n.record, digest, headquarters), Decided: decided,
+			Record: flat, Decided: decided,
 			KeepRollouts: sameRollout && !differs(restored, shown),
 		})
 	}
 	slices.SortStableFunc(taken, func(x, y *catalogv1.TakeBack) int { return cmp.Compare(x.Record.Revision, y.Record.Revision) })
 	return taken, undecided
+}
+
+// missesPurge reports whether a record may have a purged image only because its children have not heard of the purge.
+// Otherwise its tag has kept the image from the purge, or the image was pushed again.
+func (r Records) missesPurge(snap *catalog.Snapshot, n *newest, digest string) bool {
+	repo, history := n.record.GetRepository(), recovery.HistoryOf(snap)
+	if !snap.Purged(repo, digest) {
+		return false
+	}
+	ref := catalog.PinRef(repo, digest)
+	purge, _ := snap.Get(ref)
+	if isLater := history.Compare(ChangeOf(n.record), history.Decided(purge, "")) > 0; isLater {
+		return false
+	}
+	returnedPurge := func(child string) bool { return slices.Contains(r[ref].children, child) }
+	return r[ref] == nil || !catalog.IsPurge(r[ref].record) || !slices.ContainsFunc(n.children, returnedPurge)
+}
+
+// pushedTo returns the groups that show the staged push of the record, sorted. That is headquarters, but a pin also has the
+// groups to which its image was promoted.
+func (n *newest) pushedTo(groups []*catalogv1.Group, headquarters string) []string {
+	paths := []string{headquarters}
+	for _, g := range groups {
+		if rec := n.formOf(g.GetPath()); catalog.IsPin(rec) && catalog.ShownBy(rec, g.GetPath()) != "" {
+			paths = append(paths, g.GetPath())
+		}
+	}
+	slices.Sort(paths)
+	return slices.Compact(paths)
+}
+
+// formOf returns the form of the record that can name a group, or nil if no child has returned that.
+func (n *newest) formOf(group string) *catalogv1.Record {
+	for child := group; child != ""; child = grouppath.Parent(child) {
+		if rec := n.byChild[child]; rec != nil {
+			return rec
+		}
+	}
+	return nil
 }
 
 // isSettled reports whether headquarters has repeated the purge in a returned record, or has a later decision.
@@ -129,10 +181,8 @@ func (n *newest) shown(restored *catalogv1.Record, groups []*catalogv1.Group) (i
 // shownBy returns the image of one group. Without an answer for it, that is known only if the record's last rollout had
 // reached the group before the backup, and is not going back.
 func (n *newest) shownBy(restored *catalogv1.Record, group string) (digest string, known bool) {
-	for child := group; child != ""; child = grouppath.Parent(child) {
-		if rec := n.byChild[child]; rec != nil {
-			return catalog.ShownBy(rec, group), true
-		}
+	if rec := n.formOf(group); rec != nil {
+		return catalog.ShownBy(rec, group), true
 	}
 	top := topRollout(n.record)
 	hadReached := slices.ContainsFunc(restored.GetReleases(), func(l *catalogv1.Release) bool {
@@ -164,7 +214,7 @@ func topRollout(rec *catalogv1.Record) *catalogv1.Release {
 }
 
 // flatten returns a record whose base is the image with a digest. Of its releases, only a later staged push stays.
-func flatten(rec *catalogv1.Record, digest, headquarters string) *catalogv1.Record {
+func flatten(rec *catalogv1.Record, digest string, pushedTo []string) *catalogv1.Record {
 	out := proto.CloneOf(rec)
 	out.Releases, out.Signature, out.Deleted = nil, nil, digest == ""
 	for _, image := range catalog.Content(rec) {
@@ -181,7 +231,7 @@ func flatten(rec *catalogv1.Record, digest, headquarters string) *catalogv1.Reco
 			return l.GetTarget().GetDigest() == digest
 		})
 		if l.GetRollout() == "" && !replaced {
-			out.Releases = []*catalogv1.Release{{Target: l.Target, Referrers: l.Referrers, Groups: []string{headquarters}}}
+			out.Releases = []*catalogv1.Release{{Target: l.Target, Referrers: l.Referrers, Groups: pushedTo}}
 		}
 	}
 	return out
@@ -210,8 +260,11 @@ func Adopted(rec *catalogv1.Record, headquarters string) *catalogv1.Record {
 	return rec
 }
 
-// HasRollouts reports whether the releases of a record name groups below headquarters, or may do so.
-func HasRollouts(rec *catalogv1.Record) bool { return topRollout(rec) != nil }
+// NamesGroups reports whether the releases of a record name groups below headquarters, or may do so.
+func NamesGroups(rec *catalogv1.Record) bool {
+	isStagedPin := catalog.IsPin(rec) && len(rec.GetReleases()) > 0
+	return isStagedPin || topRollout(rec) != nil
+}
 
 // SuggestsPolicy reports whether a record was staged or promoted, so that its repository may have had a policy.
 func SuggestsPolicy(rec *catalogv1.Record) bool {
