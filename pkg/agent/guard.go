@@ -1,12 +1,14 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 
 	catalogv1 "github.com/fanout-io/fanout/proto/fanout/catalog/v1"
 
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/guard"
 	"github.com/fanout-io/fanout/pkg/agent/internal/api/peers"
+	"github.com/fanout-io/fanout/pkg/agent/internal/status/overview"
 )
 
 // guard returns the guard of the calls that arrive on one way.
@@ -21,7 +23,12 @@ func (a *Agent) understand(ctx context.Context, req any) error {
 	if peers.Forwarded(ctx) && !a.Node.IsRoot() {
 		return nil
 	}
-	return a.overview.Understand(req)
+	var outdated error
+	if a.Config.Headquarters() && overview.ChangesByDigest(req) {
+		outdated = a.overview.Router.Sync(ctx)
+	}
+	unclear := a.overview.Understand(req) // the check of roles needs the names in any case
+	return cmp.Or(outdated, unclear)
 }
 
 // tables is what the guard looks up.

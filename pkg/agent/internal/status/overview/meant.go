@@ -100,6 +100,24 @@ func (o *Overview) Understand(req any) error {
 	return err
 }
 
+// ChangesByDigest reports whether a digest decides which tag a request changes. Understand then needs the current catalog: a
+// member that has missed a pin would take its digest for a tag, and delete that.
+func ChangesByDigest(req any) bool {
+	hasDigest := func(text string) bool { return pasted.Parse(text).Digest != "" }
+	hasOnlyDigest := func(text string) bool { return hasDigest(text) && pasted.Parse(text).Tag == "" }
+	switch r := req.(type) {
+	case *adminv1.UnpublishRequest:
+		return hasDigest(r.GetRef())
+	case *adminv1.PurgeRequest:
+		return hasDigest(r.GetRef())
+	case *adminv1.UndoRequest:
+		return hasDigest(r.GetRef())
+	case *adminv1.StartRolloutRequest: // the root checks a digest that comes with its tag
+		return slices.ContainsFunc(r.GetRefs(), hasOnlyDigest)
+	}
+	return false
+}
+
 // replace changes a field with one text or several, if a message has it.
 func replace(m protoreflect.Message, field protoreflect.Name, mean func(string) (string, error)) error {
 	f := m.Descriptor().Fields().ByName(field)
