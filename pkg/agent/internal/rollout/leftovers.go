@@ -31,7 +31,8 @@ func (o *observer) outOfReach(
 	}
 	unreported := v.Leftover == status.LeftoverUnreported || watched && v.State.Is(states.Waiting, states.Unknown, states.Failed)
 	missesRollback := o.servesOnDemand(h, ref.Repository) && status.Followed(h) < rec.GetRevision()
-	unreported = unreported || missesRollback
+	mayStillKeep := v.Cause == status.NotKept && o.mayStillKeep(h, ref, release, v)
+	unreported = unreported || missesRollback || mayStillKeep
 	mayServe := v.Digest == release || v.Leftover == status.LeftoverUnlisted || v.Pending.GetDigestUnknown()
 	serves := fmt.Sprintf("site %s still serves the release as %s", h.GetSite(), ref)
 	if v.Digest != release {
@@ -50,6 +51,18 @@ func (o *observer) outOfReach(
 		return catalog.ObservedFailed, serves + ", and no longer gets the repository; see fanoutctl why"
 	}
 	return catalog.ObservedPending, serves + ", which it has yet to remove"
+}
+
+// mayStillKeep reports whether a site may show a release, and not know yet that subscribe.keep leaves its tag out. A later
+// record of another tag can cause that. Until the site has that record, the tag is no leftover there, but a pending ref.
+func (o *observer) mayStillKeep(h *treev1.SiteHealth, ref catalog.Ref, release string, v status.Verdict) bool {
+	searched := h.GetLeftovers().GetRevision()
+	if searched == 0 || v.Leftover != status.NoLeftover { // an older agent lists no leftovers
+		return false
+	}
+	p := o.fabric.Reports.Pending(h.GetSite(), ref)
+	isPending := p != nil && (p.GetDigest() == release || p.GetDigest() == "")
+	return isPending || !v.Received || searched < status.Followed(h)
 }
 
 // addWatchers adds the sites of a group that take no part in a rollout, but serve its release after a rollback.
