@@ -179,6 +179,8 @@ func (s *CatalogHandlers) proposeAll(
 				done++
 			case errors.Is(r.Err, catalog.ErrConflict), errors.Is(r.Err, catalog.ErrStale):
 				changed++
+			case errors.Is(r.Err, catalog.ErrUnderRollout): // no other member would answer differently
+				return done, changed, status.Errorf(codes.FailedPrecondition, "after %d: %v", done, r.Err)
 			default:
 				return done, changed, status.Errorf(codes.Unavailable, "after %d: %s: %v", done, part[i], r.Err)
 			}
