@@ -14,7 +14,7 @@ import (
 // maxRecovery bounds a Recovery, in bytes.
 const maxRecovery = 256 << 10
 
-// keptImageLevel is the feature level from which a pending restore takes back a record whose image a purge lists.
+// keptImageLevel is the feature level from which a restore takes back a record whose image a purge lists.
 const keptImageLevel = 11
 
 // Recovery returns what the group stores about a restore of headquarters, or nil.
@@ -93,11 +93,12 @@ func (m *Machine) takeBack(t *catalogv1.TakeBack) ([]Ref, *Refusal) {
 	rec, ref := proto.CloneOf(t.Record), RefOf(t.Record)
 	rec.Origin, rec.Signature = "", nil // no registry here may take it for its own push
 	// Purges return before all other records. So an image looks purged until the tags that have kept it are back. Only the
-	// leader can tell those from outdated records.
-	leaderHasChecked := m.level >= keptImageLevel && recovery.IsPending(m.recovery)
-	for _, image := range Content(rec) {
-		if err := m.checkNotPurged(ref, image.Descriptor.GetDigest()); err != nil && !leaderHasChecked {
-			return nil, err
+	// leader can tell those from outdated records, so it decides that.
+	if m.level < keptImageLevel {
+		for _, image := range Content(rec) {
+			if err := m.checkNotPurged(ref, image.Descriptor.GetDigest()); err != nil {
+				return nil, err
+			}
 		}
 	}
 	e := m.edit(rec.PublishedBy)

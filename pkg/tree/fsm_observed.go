@@ -1,6 +1,10 @@
 package tree
 
-import "github.com/hashicorp/raft"
+import (
+	"io"
+
+	"github.com/hashicorp/raft"
+)
 
 // observedFSM reports each state of the catalog to a test. See env.Env.Applied.
 type observedFSM struct {
@@ -21,4 +25,14 @@ func (f observedFSM) Apply(log *raft.Log) any {
 	response := f.fsm.Apply(log)
 	f.observe(log.Index, f.snapshot())
 	return response
+}
+
+// Restore implements raft.FSM.
+func (f observedFSM) Restore(r io.ReadCloser) error {
+	if err := f.fsm.Restore(r); err != nil {
+		return err
+	}
+	state, index := f.snapshotWithIndex()
+	f.observe(index, state)
+	return nil
 }

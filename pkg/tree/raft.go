@@ -153,7 +153,8 @@ func (n *Node) startRaft(s *raftStores, layer raft.StreamLayer) (*raft.Raft, err
 	}), n.isStalled)
 	trans.Rest(interval, n.isStandby)
 	n.campaign = trans.Campaign
-	r, err := raft.NewRaft(conf, n.fsm.observedBy(n.cfg.Env.OrReal().Applied), cache, s.disk, raftio.IndexedSnapshots{SnapshotStore: s.snaps}, trans)
+	machine := n.fsm.observedBy(n.cfg.Env.Applied)
+	r, err := raft.NewRaft(conf, machine, cache, s.disk, raftio.IndexedSnapshots{SnapshotStore: s.snaps}, trans)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("starting raft: %w", err), trans.Close())
 	}

@@ -86,7 +86,7 @@ func (r Records) Decide(
 			history.Compare(earlier, decided) < 0 {
 			decided = earlier // the record comes from another restore
 		}
-		flat := flatten(n.record, digest, n.pushedTo(groups, headquarters))
+		flat := flatten(n.record, digest, n.pushedTo(restored, groups, headquarters))
 		missesPurge := func(image catalog.Target) bool { return r.missesPurge(snap, n, image.Descriptor.GetDigest()) }
 		if slices.ContainsFunc(catalog.Content(flat), missesPurge) {
 			continue
@@ -111,19 +111,24 @@ func (r Records) missesPurge(snap *catalog.Snapshot, n *newest, digest string) b
 	}
 	ref := catalog.PinRef(repo, digest)
 	purge, _ := snap.Get(ref)
-	if isLater := history.Compare(ChangeOf(n.record), history.Decided(purge, "")) > 0; isLater {
+	if history.Compare(ChangeOf(n.record), history.Decided(purge, "")) > 0 {
 		return false
 	}
-	returnedPurge := func(child string) bool { return slices.Contains(r[ref].children, child) }
-	return r[ref] == nil || !catalog.IsPurge(r[ref].record) || !slices.ContainsFunc(n.children, returnedPurge)
+	returned := r[ref]
+	if returned == nil || !catalog.IsPurge(returned.record) {
+		return true
+	}
+	knowsPurge := func(child string) bool { return slices.Contains(returned.children, child) }
+	return !slices.ContainsFunc(n.children, knowsPurge)
 }
 
 // pushedTo returns the groups that show the staged push of the record, sorted. That is headquarters, but a pin also has the
-// groups to which its image was promoted.
-func (n *newest) pushedTo(groups []*catalogv1.Group, headquarters string) []string {
+// groups to which its image was promoted. Without an answer for a group, the backup counts.
+func (n *newest) pushedTo(restored *catalogv1.Record, groups []*catalogv1.Group, headquarters string) []string {
 	paths := []string{headquarters}
 	for _, g := range groups {
-		if rec := n.formOf(g.GetPath()); catalog.IsPin(rec) && catalog.ShownBy(rec, g.GetPath()) != "" {
+		rec := cmp.Or(n.formOf(g.GetPath()), restored)
+		if catalog.IsPin(rec) && catalog.ShownBy(rec, g.GetPath()) != "" {
 			paths = append(paths, g.GetPath())
 		}
 	}

@@ -12,10 +12,10 @@ import (
 	"github.com/fanout-io/fanout/pkg/transfer"
 )
 
-// maxSubjects bounds the chain from a referrer to its image. The signature of an SBOM has two subjects.
+// maxSubjects bounds the chain from a referrer to its image. The signature of an SBOM is two steps from its image.
 const maxSubjects = 8
 
-// formerReferrer returns the root for a referrer of a former image of a record, or nil if the digest is none. No record
+// formerReferrer returns the root for a referrer of a former image of a record, or nil for any other digest. No record
 // lists these referrers, so they are recognized by their subjects. They are served only during a freeze.
 func (srv *Server) formerReferrer(
 	ctx context.Context, snap *catalog.Snapshot, rec *catalogv1.Record, digest string, elsewhere findManifest,
