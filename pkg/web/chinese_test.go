@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -48,6 +49,21 @@ func (s *script) module(name string) *goja.Object {
 	if m := s.modules[name]; m != nil {
 		return m
 	}
+	exported, err := s.vm.RunProgram(s.compile(name))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.modules[name] = exported.ToObject(s.vm)
+	return s.modules[name]
+}
+
+// programs has the compiled modules by name. All interpreters share them.
+var programs sync.Map
+
+func (s *script) compile(name string) *goja.Program {
+	if program, ok := programs.Load(name); ok {
+		return program.(*goja.Program)
+	}
 	b, err := os.ReadFile(filepath.Join("assets", name))
 	if err != nil {
 		s.t.Fatal(err)
@@ -57,8 +73,12 @@ func (s *script) module(name string) *goja.Object {
 		names = append(names, m[2])
 	}
 	text = regexp.MustCompile(`(?m)^export (\{.+\};$)?`).ReplaceAllString(text, "")
-	s.modules[name] = s.run("(() => {" + text + "\nreturn {" + strings.Join(names, ", ") + "}; })()").ToObject(s.vm)
-	return s.modules[name]
+	program, err := goja.Compile(name, "(() => {"+text+"\nreturn {"+strings.Join(names, ", ")+"}; })()", false)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	programs.Store(name, program)
+	return program
 }
 
 func (s *script) run(text string) goja.Value {

@@ -169,9 +169,14 @@ func (s suite) blobWrongDigest(t *testing.T, c *registry.Client, repo string) {
 	wantIs(t, err, registry.ErrNotFound)
 }
 
-func (s suite) blobCanceled(t *testing.T, c *registry.Client, repo string) {
+// canceledBlob returns a blob and its digest. No registry ever stores it, so all runs can share it.
+var canceledBlob = sync.OnceValues(func() ([]byte, string) {
 	b := Bytes(rand.Uint64(), 9<<20)
-	d := registry.DigestOf(b)
+	return b, registry.DigestOf(b)
+})
+
+func (s suite) blobCanceled(t *testing.T, c *registry.Client, repo string) {
+	b, d := canceledBlob()
 	ctx, cancel := context.WithCancelCause(t.Context())
 	defer cancel(nil)
 	why := errors.New("enough")

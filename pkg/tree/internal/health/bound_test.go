@@ -69,8 +69,9 @@ func TestHealth_ReportIsBounded(t *testing.T) {
 	if most := forward(t, province, in); most > mostOfFirstRelease {
 		t.Fatalf("headquarters was told %d pending refs", most)
 	}
+	view := hq.View()
 	for c := range many + 1 {
-		h := siteOf(hq.View(), fmt.Sprintf("c%d-a", c))
+		h := siteOf(view, fmt.Sprintf("c%d-a", c))
 		list := hq.PendingOf(h.GetSite())
 		if c == many {
 			if len(list) != few || h.GetPendingFrom() != 0 {
@@ -103,8 +104,9 @@ func TestHealth_ReportIsBounded(t *testing.T) {
 		}
 	}
 	forward(t, province, in)
+	view = hq.View()
 	for c := range many {
-		h := siteOf(hq.View(), fmt.Sprintf("c%d-a", c))
+		h := siteOf(view, fmt.Sprintf("c%d-a", c))
 		if n := len(hq.PendingOf(h.GetSite())); n != int(h.GetPendingTotal()) || h.GetPendingFrom() != 0 {
 			t.Fatalf("%d listed, %v", n, h)
 		}
